@@ -8,7 +8,6 @@ use super::Node;
 use crate::config::sizing::Budgets;
 use crate::http::{self, HttpState};
 use crate::pd::{EtcdService, KeyspaceService, PdService};
-use crate::rpc::forwarded_host::ForwardedHosts;
 use crate::rpc::forwarding;
 use crate::rpc::handlers::Handlers;
 use crate::rpc::request_memory::RequestMemory;
@@ -143,7 +142,7 @@ impl Node {
             pools,
             memory,
             router: http::routes(plain).fallback(http::unknown),
-            forwarded_hosts: Some(ForwardedHosts::new(connections.clone())),
+            forwarded_hosts: Some(connections.clone()),
             exchange: Some(exchange),
             access: Access::All,
             has_certificate: false,

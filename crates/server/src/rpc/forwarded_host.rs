@@ -4,8 +4,6 @@
 //! forwarded without decoding the request or response. The header is removed, so that a call makes
 //! only one hop.
 
-use std::sync::Arc;
-
 use futures::future::poll_fn;
 use tonic::Status;
 use tonic::body::Body;
@@ -23,37 +21,25 @@ pub(crate) enum Destination {
     Unknown(Status),
 }
 
-/// Determines the store that a call is addressed to.
-#[derive(Clone)]
-pub(crate) struct ForwardedHosts {
-    connections: Arc<Connections>,
-}
-
-impl ForwardedHosts {
-    pub(crate) fn new(connections: Arc<Connections>) -> Self {
-        ForwardedHosts { connections }
+/// Removes the forwarding header, and returns where the call must be served.
+pub(crate) fn destination(connections: &Connections, headers: &mut http::HeaderMap) -> Destination {
+    let Some(host) = headers.remove(&FORWARDED_HOST) else {
+        return Destination::Here;
+    };
+    let store_id = host
+        .to_str()
+        .ok()
+        .and_then(|host| connections.cluster.store_at(host));
+    if store_id == Some(connections.cluster.store_id) {
+        return Destination::Here;
     }
-
-    /// Removes the forwarding header, and returns where the call must be served.
-    pub(crate) fn destination(&self, headers: &mut http::HeaderMap) -> Destination {
-        let Some(host) = headers.remove(&FORWARDED_HOST) else {
-            return Destination::Here;
-        };
-        let store_id = host
-            .to_str()
-            .ok()
-            .and_then(|host| self.connections.cluster.store_at(host));
-        if store_id == Some(self.connections.cluster.store_id) {
-            return Destination::Here;
-        }
-        match store_id.and_then(|id| self.connections.channel_for_clients(id)) {
-            Some(channel) => Destination::At(channel),
-            // Return `Unavailable`, as TiKV does if it cannot connect. The client then tries
-            // another route.
-            None => Destination::Unknown(Status::unavailable(
-                "tikv-forwarded-host is not a store of this cluster, or is not connected",
-            )),
-        }
+    match store_id.and_then(|id| connections.channel_for_clients(id)) {
+        Some(channel) => Destination::At(channel),
+        // Return `Unavailable`, as TiKV does if it cannot connect. The client then tries
+        // another route.
+        None => Destination::Unknown(Status::unavailable(
+            "tikv-forwarded-host is not a store of this cluster, or is not connected",
+        )),
     }
 }
 
@@ -83,14 +69,14 @@ mod tests {
         let addresses = BTreeMap::from([(1, "a:1".to_owned()), (2, "b:1".to_owned())]);
         let [own, other] =
             [1, 2].map(|id| Connections::in_memory(id, addresses.clone(), &Config::default()));
-        let hosts = ForwardedHosts::new(own.clone());
+
         let destination = |host: Option<&[u8]>| {
             let mut headers = http::HeaderMap::new();
             if let Some(host) = host {
                 let host = http::HeaderValue::from_bytes(host).unwrap();
                 headers.insert(&FORWARDED_HOST, host);
             }
-            let destination = hosts.destination(&mut headers);
+            let destination = destination(&own, &mut headers);
             assert!(
                 headers.is_empty(),
                 "the next node must not forward the call"

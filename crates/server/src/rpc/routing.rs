@@ -26,7 +26,7 @@ use tonic::body::Body as CallBody;
 use tonic::codegen::{Body, Service, StdError, http};
 
 use super::data_api::{ApiRequest, ApiRunner, Refusal, is_api};
-use super::forwarded_host::{Destination, ForwardedHosts, forward};
+use super::forwarded_host::{Destination, destination, forward};
 use super::handlers::{Handler, Handlers};
 use super::offload::{LARGE_MESSAGE_BYTES, Offload, Pool};
 use super::request_body::{BodyReader, Prefix};
@@ -34,6 +34,7 @@ use super::request_memory::{NotAdmitted, RequestMemory};
 use super::response_memory::{Held, keep_until_sent};
 use super::slots::Slot;
 use super::wire;
+use crate::connections::Connections;
 use crate::protocol;
 use crate::security::{Access, Caller};
 use crate::transport::ExchangeServer;
@@ -74,7 +75,7 @@ pub(crate) struct PortServices {
     pub(crate) pools: Arc<Pools>,
     pub(crate) router: Router,
     /// If set, finds the target store of a TiKV call that asks to be forwarded.
-    pub(crate) forwarded_hosts: Option<ForwardedHosts>,
+    pub(crate) forwarded_hosts: Option<Arc<Connections>>,
     /// If set, serves Raft message streams from other stores.
     pub(crate) exchange: Option<ExchangeServer>,
     /// What the connection may access.
@@ -141,8 +142,8 @@ where
             headers.remove(&ACCEPT_ENCODING);
         }
         let destination = match &self.forwarded_hosts {
-            Some(hosts) if rpc.path.starts_with(TIKV_PATH) => {
-                hosts.destination(request.headers_mut())
+            Some(connections) if rpc.path.starts_with(TIKV_PATH) => {
+                destination(connections, request.headers_mut())
             }
             _ => Destination::Here,
         };
