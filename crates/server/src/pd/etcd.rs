@@ -19,7 +19,7 @@ use tonic::{Request, Response, Status};
 use super::PdService;
 use crate::add_handlers;
 use crate::protocol::NOT_ETCD;
-use crate::rpc::handlers::Handlers;
+use crate::rpc::handlers::{Handlers, RpcResult};
 
 /// The etcd key of the safe point. API v2 clients prefix it with their keyspace.
 const SAFE_POINT_KEY: &[u8] = b"/tidb/store/gcworker/saved_safe_point";
@@ -61,7 +61,7 @@ impl EtcdService {
         &self,
         request: Request<RangeRequest>,
         time: Duration,
-    ) -> Result<Response<RangeResponse>, Status> {
+    ) -> RpcResult<RangeResponse> {
         let (metadata, extensions, RangeRequest { key }) = request.into_parts();
         let is_safe_point = key.ends_with(SAFE_POINT_KEY);
         if !is_safe_point
@@ -99,7 +99,7 @@ impl EtcdService {
         &self,
         _: Request<MemberListRequest>,
         _: Duration,
-    ) -> Result<Response<MemberListResponse>, Status> {
+    ) -> RpcResult<MemberListResponse> {
         let member = |(id, address): (u64, String)| {
             let urls = vec![self.pd.connections.url(&address)];
             Member {

@@ -12,12 +12,12 @@ use strata_control::{CallError, Control, response};
 use strata_proto::keyspacepb::{LoadKeyspaceRequest, LoadKeyspaceResponse};
 use strata_proto::pdpb::ErrorType;
 use strata_proto::rpc;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 
 use super::header::await_cluster_id;
 use crate::add_handlers;
 use crate::rpc::forwarding::status;
-use crate::rpc::handlers::Handlers;
+use crate::rpc::handlers::{Handlers, RpcResult};
 
 /// Serves `keyspacepb.Keyspace`.
 pub(crate) struct KeyspaceService {
@@ -35,7 +35,7 @@ impl KeyspaceService {
         &self,
         request: Request<LoadKeyspaceRequest>,
         time: Duration,
-    ) -> Result<Response<LoadKeyspaceResponse>, Status> {
+    ) -> RpcResult<LoadKeyspaceResponse> {
         let started = Instant::now();
         let LoadKeyspaceRequest { header, name } = request.into_inner();
         let cluster_id = await_cluster_id(&self.control, header, time).await?;

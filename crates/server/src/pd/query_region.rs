@@ -4,22 +4,20 @@
 //! Each request gets one response, in order. Clients wait without a timeout, so the response is
 //! sent immediately, even if a region currently has no leader.
 
-use std::pin::Pin;
 use std::sync::Arc;
 
 use futures::{StreamExt, stream};
 use strata_control::{Control, Origin, calls};
 use strata_proto::pdpb::{QueryRegionRequest, QueryRegionResponse};
 use tokio::sync::watch;
-use tokio_stream::Stream;
+use tonic::codegen::BoxStream;
 use tonic::{Status, Streaming};
 
 use super::header::await_cluster_id;
 use crate::rpc::forwarding::status;
 
 /// The responses of one stream.
-pub(crate) type QueryRegionStream =
-    Pin<Box<dyn Stream<Item = Result<QueryRegionResponse, Status>> + Send>>;
+pub(crate) type QueryRegionStream = BoxStream<QueryRegionResponse>;
 
 /// Maximum number of lookups per request. This is ten times the number that a Go client sends.
 const LOOKUPS_MAX: usize = 100_000;

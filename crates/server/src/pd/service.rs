@@ -29,7 +29,7 @@ use crate::add_handlers;
 use crate::connections::Connections;
 use crate::rpc::deadline::{scheduler_time, scheduler_time_within};
 use crate::rpc::forwarding::{self, marked, origin, status};
-use crate::rpc::handlers::Handlers;
+use crate::rpc::handlers::{Handlers, RpcResult};
 use crate::security::Caller;
 
 /// A client that cannot reach the leader sets this header to allow forwarding. The header's value
@@ -57,7 +57,7 @@ impl PdService {
         request: Request<Q>,
         call: fn(Q) -> C,
         time: Duration,
-    ) -> Result<Response<C::Response>, Status> {
+    ) -> RpcResult<C::Response> {
         let started = Instant::now();
         await_cluster_id(&self.control, header, time).await?;
         self.check_not_removed()?;
@@ -78,7 +78,7 @@ impl PdService {
         request: Request<Q>,
         call: fn(Q) -> C,
         time: Duration,
-    ) -> Result<Response<GetRegionResponse>, Status> {
+    ) -> RpcResult<GetRegionResponse> {
         let is_exact = origin(request.metadata()) == Origin::Forwarded
             || request.metadata().contains_key(KNOWN_LEADER_ONLY);
         let found = self.at_leader(header, request, call, time).await?;
@@ -105,7 +105,7 @@ impl PdService {
         &self,
         request: Request<AdvanceSafePointRequest>,
         time: Duration,
-    ) -> Result<Response<AdvanceSafePointResponse>, Status> {
+    ) -> RpcResult<AdvanceSafePointResponse> {
         let (header, target) = (request.get_ref().header.clone(), request.get_ref().target);
         if may_move_safe_points(&request)? {
             let advance = calls::AdvanceSafePoint;
@@ -237,7 +237,7 @@ impl PdService {
         &self,
         request: Request<GetMembersRequest>,
         time: Duration,
-    ) -> Result<Response<GetMembersResponse>, Status> {
+    ) -> RpcResult<GetMembersResponse> {
         let started = Instant::now();
         let cluster_id =
             await_cluster_id(&self.control, request.get_ref().header.clone(), time).await?;
@@ -256,7 +256,7 @@ impl PdService {
         &self,
         request: Request<Streaming<TsoRequest>>,
         time: Duration,
-    ) -> Result<Response<TsoStream>, Status> {
+    ) -> RpcResult<TsoStream> {
         self.check_not_removed()?;
         let (metadata, started) = (request.metadata(), Instant::now());
         let ends_at = scheduler_time(metadata).map(|time| started + time);
@@ -288,7 +288,7 @@ impl PdService {
         &self,
         request: Request<GetRegionRequest>,
         time: Duration,
-    ) -> Result<Response<GetRegionResponse>, Status> {
+    ) -> RpcResult<GetRegionResponse> {
         let header = request.get_ref().header.clone();
         self.look_up(header, request, calls::GetRegion, time).await
     }
@@ -297,7 +297,7 @@ impl PdService {
         &self,
         request: Request<GetRegionRequest>,
         time: Duration,
-    ) -> Result<Response<GetRegionResponse>, Status> {
+    ) -> RpcResult<GetRegionResponse> {
         let header = request.get_ref().header.clone();
         self.look_up(header, request, calls::GetPrevRegion, time)
             .await
@@ -307,7 +307,7 @@ impl PdService {
         &self,
         request: Request<GetRegionByIdRequest>,
         time: Duration,
-    ) -> Result<Response<GetRegionResponse>, Status> {
+    ) -> RpcResult<GetRegionResponse> {
         let header = request.get_ref().header.clone();
         self.look_up(header, request, calls::GetRegionById, time)
             .await
@@ -317,7 +317,7 @@ impl PdService {
         &self,
         request: Request<ScanRegionsRequest>,
         time: Duration,
-    ) -> Result<Response<ScanRegionsResponse>, Status> {
+    ) -> RpcResult<ScanRegionsResponse> {
         let header = request.get_ref().header.clone();
         self.at_leader(header, request, calls::ScanRegions, time)
             .await
@@ -327,7 +327,7 @@ impl PdService {
         &self,
         request: Request<Streaming<QueryRegionRequest>>,
         _: Duration,
-    ) -> Result<Response<QueryRegionStream>, Status> {
+    ) -> RpcResult<QueryRegionStream> {
         self.check_not_removed()?;
         let stream = query_region::serve(
             self.control.clone(),
@@ -342,7 +342,7 @@ impl PdService {
         &self,
         request: Request<BatchScanRegionsRequest>,
         time: Duration,
-    ) -> Result<Response<BatchScanRegionsResponse>, Status> {
+    ) -> RpcResult<BatchScanRegionsResponse> {
         let (deadline, message) = (Instant::now() + time, request.into_inner());
         let cluster_id = await_cluster_id(&self.control, message.header, time).await?;
         let mut gathered = FoundRegions::new(message.limit, message.contain_all_key_range);
@@ -375,7 +375,7 @@ impl PdService {
         &self,
         request: Request<UpdateGcSafePointRequest>,
         time: Duration,
-    ) -> Result<Response<UpdateGcSafePointResponse>, Status> {
+    ) -> RpcResult<UpdateGcSafePointResponse> {
         let header = request.get_ref().header.clone();
         if !may_move_safe_points(&request)? {
             // The caller may not move the safe point, so the update is ignored. Return the
@@ -395,7 +395,7 @@ impl PdService {
         &self,
         request: Request<GetGcStateRequest>,
         time: Duration,
-    ) -> Result<Response<GetGcStateResponse>, Status> {
+    ) -> RpcResult<GetGcStateResponse> {
         let header = request.get_ref().header.clone();
         self.at_leader(header, request, calls::GetGcState, time)
             .await
@@ -405,7 +405,7 @@ impl PdService {
         &self,
         request: Request<GetClusterInfoRequest>,
         time: Duration,
-    ) -> Result<Response<GetClusterInfoResponse>, Status> {
+    ) -> RpcResult<GetClusterInfoResponse> {
         let cluster_id =
             await_cluster_id(&self.control, request.get_ref().header.clone(), time).await?;
         Ok(Response::new(GetClusterInfoResponse {

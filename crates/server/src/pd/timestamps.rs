@@ -5,7 +5,6 @@
 //! serve them. A stream is closed as soon as this store loses the leadership, because its client
 //! would otherwise wait for a response forever.
 
-use std::pin::Pin;
 use std::sync::Arc;
 
 use futures::StreamExt;
@@ -17,13 +16,14 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 use tokio_stream::Stream;
 use tokio_stream::wrappers::ReceiverStream;
+use tonic::codegen::BoxStream;
 use tonic::{Status, Streaming};
 
 use super::header::check_header;
 use crate::rpc::forwarding::status;
 
 /// The responses of one stream.
-pub(crate) type TsoStream = Pin<Box<dyn Stream<Item = Result<TsoResponse, Status>> + Send>>;
+pub(crate) type TsoStream = BoxStream<TsoResponse>;
 type ResponseSender = mpsc::Sender<Result<TsoResponse, Status>>;
 
 /// Maximum number of requests that share one lease check.

@@ -15,7 +15,7 @@ use strata_proto::unary::{AnyMessage, Received};
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Code, Request, Response, Status};
 
-use super::handlers::Handlers;
+use super::handlers::{Handlers, RpcResult};
 use crate::security::FORWARDED;
 
 /// The key in an error's metadata that holds the store ID of region 1's leader.
@@ -69,7 +69,7 @@ pub(crate) async fn serve<Q, C: SystemCall>(
     request: Request<Q>,
     call: fn(Q) -> C,
     time: Duration,
-) -> Result<Response<C::Response>, Status> {
+) -> RpcResult<C::Response> {
     let origin = origin(request.metadata());
     let response = control.call(call(request.into_inner()), origin, time).await;
     response.map(Response::new).map_err(status)

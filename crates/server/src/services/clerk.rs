@@ -20,11 +20,11 @@ use strata_raftstore::{
     COUNTER_LEVEL, CommandOutcome, Error, InvalidRequest, RegionResponse, Request as StoreRequest,
     RequestBody, StoreHandle,
 };
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 
 use crate::add_handlers;
 use crate::metrics::ServerMetrics;
-use crate::rpc::handlers::Handlers;
+use crate::rpc::handlers::{Handlers, RpcResult};
 use crate::rpc::store_call::{traced_call, unexpected};
 use crate::security::Caller;
 use crate::tikv::convert;
@@ -106,7 +106,7 @@ impl ClerkService {
         &self,
         request: Request<OpenSessionRequest>,
         time: Duration,
-    ) -> Result<Response<OpenSessionResponse>, Status> {
+    ) -> RpcResult<OpenSessionResponse> {
         let (_, extensions, message) = request.into_parts();
         let caller = Caller::of(&extensions)?;
         let mut traced = self
@@ -154,7 +154,7 @@ impl ClerkService {
         &self,
         request: Request<ExecuteRequest>,
         time: Duration,
-    ) -> Result<Response<ExecuteResponse>, Status> {
+    ) -> RpcResult<ExecuteResponse> {
         let (_, extensions, message) = request.into_parts();
         let caller = Caller::of(&extensions)?;
         let mut traced = self

@@ -20,7 +20,7 @@ use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status};
 
 use crate::add_handlers;
-use crate::rpc::handlers::Handlers;
+use crate::rpc::handlers::{Handlers, RpcResult};
 
 /// The services that can be checked by name. The empty name refers to the whole node.
 const SERVICES: [&str; 8] = [
@@ -105,7 +105,7 @@ impl HealthService {
         &self,
         request: Request<HealthCheckRequest>,
         _: Duration,
-    ) -> Result<Response<HealthCheckResponse>, Status> {
+    ) -> RpcResult<HealthCheckResponse> {
         match self.status(&request.into_inner().service) {
             ServingStatus::ServiceUnknown => {
                 Err(Status::not_found("this node has no such service"))
@@ -120,7 +120,7 @@ impl HealthService {
         &self,
         request: Request<HealthCheckRequest>,
         _: Duration,
-    ) -> Result<Response<BoxStream<HealthCheckResponse>>, Status> {
+    ) -> RpcResult<BoxStream<HealthCheckResponse>> {
         let changes = self.clone().changes(request.into_inner().service);
         Ok(Response::new(Box::pin(changes)))
     }

@@ -13,7 +13,7 @@ use crate::add_handlers;
 use crate::config::options::check_address;
 use crate::overview::Overview;
 use crate::rpc::forwarding::{serve, status};
-use crate::rpc::handlers::Handlers;
+use crate::rpc::handlers::{Handlers, RpcResult};
 use crate::transport::{SnapshotReplyStream, SnapshotServer};
 
 /// Serves `StoreTransport`.
@@ -41,7 +41,7 @@ impl TransportService {
         &self,
         request: Request<Streaming<SnapshotFrame>>,
         _: Duration,
-    ) -> Result<Response<SnapshotReplyStream>, Status> {
+    ) -> RpcResult<SnapshotReplyStream> {
         self.snapshots.send_snapshot(request).await
     }
 
@@ -49,7 +49,7 @@ impl TransportService {
         &self,
         request: Request<RegionReports>,
         time: Duration,
-    ) -> Result<Response<RegionReportsReply>, Status> {
+    ) -> RpcResult<RegionReportsReply> {
         // Only stores send reports, so treat every report as a forwarded call, even if it lacks the
         // forwarding header.
         let call = calls::Report(request.into_inner());
@@ -61,17 +61,13 @@ impl TransportService {
         &self,
         request: Request<CoordinateRequest>,
         time: Duration,
-    ) -> Result<Response<CoordinateResponse>, Status> {
+    ) -> RpcResult<CoordinateResponse> {
         let call = calls::Coordinate(request.into_inner());
         let response = self.control.call(call, Origin::Forwarded, time).await;
         response.map(Response::new).map_err(status)
     }
 
-    async fn join(
-        &self,
-        request: Request<JoinRequest>,
-        time: Duration,
-    ) -> Result<Response<JoinResponse>, Status> {
+    async fn join(&self, request: Request<JoinRequest>, time: Duration) -> RpcResult<JoinResponse> {
         let message = request.get_ref();
         if !message.is_restart {
             let address = message.store.as_ref().map_or("", |store| &store.address);
@@ -81,11 +77,7 @@ impl TransportService {
         serve(&self.control, request, calls::Join, time).await
     }
 
-    async fn share(
-        &self,
-        request: Request<NodeSummary>,
-        _: Duration,
-    ) -> Result<Response<ShareReply>, Status> {
+    async fn share(&self, request: Request<NodeSummary>, _: Duration) -> RpcResult<ShareReply> {
         let summary = request.into_inner();
         if let Err(reason) = strata_diagnosis::summary::check(self.control.cluster(), &summary) {
             self.overview.on_refused_summary(summary);

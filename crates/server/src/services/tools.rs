@@ -1,7 +1,6 @@
 //! The calls that the command line and other tools make. Those that the control plane serves
 //! unchanged need no handler here.
 
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,8 +18,8 @@ use strata_raftstore::{
 use strata_storage::VerifyError;
 use tokio::sync::{broadcast, mpsc};
 use tokio::time::{Instant, timeout_at};
-use tokio_stream::Stream;
 use tokio_stream::wrappers::ReceiverStream;
+use tonic::codegen::BoxStream;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
@@ -29,7 +28,7 @@ use crate::add_handlers;
 use crate::connections::Connections;
 use crate::host::Watchers;
 use crate::rpc::forwarding::{forwarding, marked, origin, serve, status};
-use crate::rpc::handlers::Handlers;
+use crate::rpc::handlers::{Handlers, RpcResult};
 use crate::rpc::store_call::call;
 use crate::scrub::Scrubber;
 use crate::security::Caller;
@@ -42,8 +41,6 @@ use crate::tikv::TikvService;
 const BATCHES_IN_STREAM: usize = 4;
 /// Maximum number of reports in one message to a watcher.
 const REPORTS_IN_MESSAGE: usize = 1000;
-
-type Boxed<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send + 'static>>;
 
 /// Serves `Strata`.
 #[derive(Clone)]
@@ -174,11 +171,11 @@ impl ToolService {
         &self,
         request: Request<WatchRegionsRequest>,
         time: Duration,
-    ) -> Result<Response<Boxed<WatchRegionsResponse>>, Status> {
+    ) -> RpcResult<BoxStream<WatchRegionsResponse>> {
         let origin = origin(request.metadata());
         let deadline = Instant::now() + time;
         let found = self.control.find_leader(origin, time).await;
-        let stream: Boxed<_> = match found.map_err(status)? {
+        let stream: BoxStream<_> = match found.map_err(status)? {
             LeaderAt::Here(leader) => watch(self.control.clone(), &leader, &self.watchers),
             LeaderAt::Store(leader) => {
                 let mut client = self.client(leader)?;
@@ -197,7 +194,7 @@ impl ToolService {
         &self,
         request: Request<TransferLeaderRequest>,
         time: Duration,
-    ) -> Result<Response<TransferLeaderResponse>, Status> {
+    ) -> RpcResult<TransferLeaderResponse> {
         let started = Instant::now();
         let (origin, message) = (origin(request.metadata()), request.into_inner());
         if let Some(leader) = self.other_leader(message.region_id, origin, time).await? {
@@ -212,7 +209,7 @@ impl ToolService {
         &self,
         request: Request<SplitRegionRequest>,
         time: Duration,
-    ) -> Result<Response<SplitRegionResponse>, Status> {
+    ) -> RpcResult<SplitRegionResponse> {
         let started = Instant::now();
         let (origin, message) = (origin(request.metadata()), request.into_inner());
         // A split of region 1 is always rejected. Any store can return that error, so there is no
@@ -241,7 +238,7 @@ impl ToolService {
         &self,
         request: Request<ChangeClusterRequest>,
         time: Duration,
-    ) -> Result<Response<ChangeClusterResponse>, Status> {
+    ) -> RpcResult<ChangeClusterResponse> {
         // If this binary does not know the kind of change, `change` is decoded as `None`. Reject
         // the request here, because forwarding would re-encode it without the change.
         let Some(change) = request.get_ref().change else {
@@ -264,7 +261,7 @@ impl ToolService {
         &self,
         request: Request<ErasuresRequest>,
         time: Duration,
-    ) -> Result<Response<ErasureList>, Status> {
+    ) -> RpcResult<ErasureList> {
         let caller = Caller::of(request.extensions())?.clone();
         let mut response = serve(&self.control, request, calls::Erasures, time).await?;
         caller
@@ -278,15 +275,11 @@ impl ToolService {
         &self,
         request: Request<HistoryRequest>,
         time: Duration,
-    ) -> Result<Response<HistoryResponse>, Status> {
+    ) -> RpcResult<HistoryResponse> {
         serve(&self.control, request, calls::History, time).await
     }
 
-    async fn eras(
-        &self,
-        request: Request<ErasRequest>,
-        time: Duration,
-    ) -> Result<Response<ErasResponse>, Status> {
+    async fn eras(&self, request: Request<ErasRequest>, time: Duration) -> RpcResult<ErasResponse> {
         serve(&self.control, request, calls::Eras, time).await
     }
 
@@ -294,7 +287,7 @@ impl ToolService {
         &self,
         request: Request<UpdateRestores>,
         time: Duration,
-    ) -> Result<Response<RestoreList>, Status> {
+    ) -> RpcResult<RestoreList> {
         let (caller, update) = (Caller::of(request.extensions())?.clone(), request.get_ref());
         let begins = origin(request.metadata()) == Origin::Direct
             && update.action() == update_restore::Action::Begin;
@@ -312,7 +305,7 @@ impl ToolService {
         &self,
         request: Request<UsageRequest>,
         time: Duration,
-    ) -> Result<Response<UsageReport>, Status> {
+    ) -> RpcResult<UsageReport> {
         let caller = Caller::of(request.extensions())?.clone();
         if let Some(scope) = &request.get_ref().scope {
             (caller.permissions().admit_usage(scope))
@@ -327,7 +320,7 @@ impl ToolService {
         &self,
         mut request: Request<ChangeAccessRequest>,
         time: Duration,
-    ) -> Result<Response<ChangeAccessResponse>, Status> {
+    ) -> RpcResult<ChangeAccessResponse> {
         let caller = Caller::of(request.extensions())?.clone();
         let mut change = None;
         if origin(request.metadata()) == Origin::Direct {
@@ -356,7 +349,7 @@ impl ToolService {
         &self,
         request: Request<ChangeKeyspaceRequest>,
         time: Duration,
-    ) -> Result<Response<ChangeKeyspaceResponse>, Status> {
+    ) -> RpcResult<ChangeKeyspaceResponse> {
         let caller = Caller::of(request.extensions())?.clone();
         let changed = self.work_on_keyspace(caller, request.into_inner(), time);
         changed.await.map(Response::new).map_err(status)
@@ -366,7 +359,7 @@ impl ToolService {
         &self,
         request: Request<VerifyStoreRequest>,
         _: Duration,
-    ) -> Result<Response<Boxed<VerifyStoreResponse>>, Status> {
+    ) -> RpcResult<BoxStream<VerifyStoreResponse>> {
         let (asked, own) = (request.get_ref().store_id, self.control.cluster().store_id);
         if asked != own {
             return Err(Status::invalid_argument(format!(
@@ -385,7 +378,7 @@ impl ToolService {
         &self,
         request: Request<StatusRequest>,
         time: Duration,
-    ) -> Result<Response<StatusResponse>, Status> {
+    ) -> RpcResult<StatusResponse> {
         let started = Instant::now();
         self.control.client_cluster_id(time).await.map_err(status)?;
         let left = time.saturating_sub(started.elapsed());
@@ -399,7 +392,7 @@ fn watch(
     control: Arc<Control>,
     leader: &Leader,
     watchers: &Watchers,
-) -> Boxed<WatchRegionsResponse> {
+) -> BoxStream<WatchRegionsResponse> {
     let (messages, stream) = mpsc::channel(BATCHES_IN_STREAM);
     // Subscribe first, so that no report is missed.
     let updates = watchers.subscribe();

@@ -7,9 +7,10 @@ use strata_proto::stratapb::{
     ChangesRequest, ChangesResponse, FeedRange, Role, SurveyRequest, SurveyResponse,
 };
 use strata_txn::Refusal;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 
 use super::{TikvService, convert};
+use crate::rpc::handlers::RpcResult;
 use crate::security::Caller;
 
 /// Maximum time for which a call enables the journal, unless the caller is an administrator.
@@ -30,7 +31,7 @@ impl TikvService {
         &self,
         request: Request<ChangesRequest>,
         time: Duration,
-    ) -> Result<Response<ChangesResponse>, Status> {
+    ) -> RpcResult<ChangesResponse> {
         let (_, extensions, mut request) = request.into_parts();
         let (caller, context) = (Caller::of(&extensions)?, request.context.clone());
         let call = |deadline| async move {
@@ -67,7 +68,7 @@ impl TikvService {
         &self,
         request: Request<SurveyRequest>,
         time: Duration,
-    ) -> Result<Response<SurveyResponse>, Status> {
+    ) -> RpcResult<SurveyResponse> {
         let (_, extensions, mut request) = request.into_parts();
         let (caller, context) = (Caller::of(&extensions)?, request.context.clone());
         let is_held = request.hold_ms != 0;

@@ -19,7 +19,7 @@ use tonic::{Response, Status};
 use super::refusal::{Refusal, deadline_as_busy, final_error, outcome_of, refuse};
 use super::{TikvService, convert};
 use crate::metrics::Outcome;
-use crate::rpc::handlers::Handlers;
+use crate::rpc::handlers::{Handlers, RpcResult};
 use crate::rpc::response_memory::Held;
 use crate::security::Caller;
 use crate::trace::Trace;
@@ -94,7 +94,7 @@ impl TikvService {
         caller: &Caller,
         command: Command,
         time: Duration,
-    ) -> Result<Response<Output>, Status> {
+    ) -> RpcResult<Output> {
         let name = call_name(&command).expect("the command is transactional");
         let mut traced = self.tracer(caller).unary(name, context_of(&command));
         let (output, outcome, held) = self

@@ -22,12 +22,11 @@ mod send;
 mod tests;
 
 use std::collections::BTreeMap;
-use std::future::Future;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use slog::Logger;
 use strata_proto::metapb::Peer;
@@ -39,8 +38,8 @@ use strata_raftstore::{
 use strata_storage::snapshot::{FileStore, SnapshotError, SnapshotManager};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, Semaphore, mpsc, watch};
-use tokio_stream::Stream;
 use tonic::Status;
+use tonic::codegen::BoxStream;
 
 use super::RaftTransport;
 use crate::config::settings::transfer_options;
@@ -116,12 +115,10 @@ pub(crate) struct Attached {
 }
 
 /// The responses of one stream.
-pub(crate) type SnapshotReplyStream =
-    Pin<Box<dyn Stream<Item = Result<SnapshotReply, Status>> + Send + 'static>>;
+pub(crate) type SnapshotReplyStream = BoxStream<SnapshotReply>;
 
 /// Frames of one stream, from the network or from a test.
-pub(crate) type SnapshotFrames =
-    Pin<Box<dyn Stream<Item = Result<SnapshotFrame, Status>> + Send + 'static>>;
+pub(crate) type SnapshotFrames = BoxStream<SnapshotFrame>;
 
 type ReplySender = mpsc::Sender<Result<SnapshotReply, Status>>;
 
@@ -138,7 +135,7 @@ pub(crate) trait SnapshotStreams: Send + Sync + 'static {
         from_store_id: u64,
         frames: SnapshotFrames,
         replies: ReplySender,
-    ) -> Pin<Box<dyn Future<Output = ()> + Send>>;
+    ) -> BoxFuture<'static, ()>;
     /// Attaches the running store, which allows transfers to start.
     fn attach(&self, attached: Attached);
     /// Returns a region's snapshot counters and transfers in flight.
@@ -260,7 +257,7 @@ impl<F: FileStore> SnapshotStreams for SnapshotLink<F> {
         from_store_id: u64,
         frames: SnapshotFrames,
         replies: ReplySender,
-    ) -> Pin<Box<dyn Future<Output = ()> + Send>> {
+    ) -> BoxFuture<'static, ()> {
         Box::pin(async move { receive::run(&self, from_store_id, frames, replies).await })
     }
 
