@@ -413,14 +413,17 @@ async fn feed(
     known: Vec<RegionHeartbeatRequest>,
     mut updates: broadcast::Receiver<Arc<Vec<RegionHeartbeatRequest>>>,
 ) -> Status {
-    let closed = || Status::cancelled("the watcher disconnected");
-    for batch in known.chunks(REPORTS_IN_MESSAGE) {
-        if send(messages, batch).await.is_err() {
-            return closed();
-        }
-    }
+    let mut batch = Arc::new(known);
     loop {
-        let batch = match updates.recv().await {
+        for part in batch.chunks(REPORTS_IN_MESSAGE) {
+            let message = WatchRegionsResponse {
+                regions: part.to_vec(),
+            };
+            if messages.send(Ok(message)).await.is_err() {
+                return Status::cancelled("the watcher disconnected");
+            }
+        }
+        batch = match updates.recv().await {
             Ok(batch) => batch,
             Err(broadcast::error::RecvError::Closed) => {
                 return Status::unavailable("the scheduler's leader changed");
@@ -429,20 +432,5 @@ async fn feed(
                 return Status::resource_exhausted("the watcher is too slow; watch again");
             }
         };
-        for part in batch.chunks(REPORTS_IN_MESSAGE) {
-            if send(messages, part).await.is_err() {
-                return closed();
-            }
-        }
     }
-}
-
-async fn send(
-    messages: &mpsc::Sender<Result<WatchRegionsResponse, Status>>,
-    regions: &[RegionHeartbeatRequest],
-) -> Result<(), ()> {
-    let message = WatchRegionsResponse {
-        regions: regions.to_vec(),
-    };
-    messages.send(Ok(message)).await.map_err(|_| ())
 }
