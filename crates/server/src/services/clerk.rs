@@ -116,10 +116,7 @@ impl ClerkService {
             let is_v2 = message.space() == RawSpace::RawV2;
             traced.trace.key.set(is_v2, [&message.key_hint]);
         }
-        let command = DataCommand {
-            session: None,
-            body: Some(Body::OpenSession(OpenSessionCommand::default())),
-        };
+        let command = convert::command(Body::OpenSession(OpenSessionCommand::default()));
         let outcome = self
             .execute_command(
                 caller,

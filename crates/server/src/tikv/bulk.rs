@@ -3,11 +3,12 @@
 
 use strata_proto::kvrpcpb::Context;
 use strata_proto::stratapb::{
-    DataCommand, DumpRequest, DumpResponse, LoadRequest, LoadResponse, RawSpace, data_command::Body,
+    DumpRequest, DumpResponse, LoadRequest, LoadResponse, RawSpace, data_command::Body,
 };
 use strata_raftstore::{ReadCommand, RegionResponse, RequestBody};
 
-use super::raw_calls::{RawCall, common, done, wrong_response};
+use super::convert;
+use super::raw_calls::{RawCall, common, read, write, wrong_response};
 use super::refusal::Refusal;
 
 fn known_space(number: i32) -> Result<RawSpace, Refusal> {
@@ -19,11 +20,11 @@ impl RawCall for DumpRequest {
     common!("dump", DumpResponse);
 
     fn into_request_body(self, _: usize) -> Result<Option<RequestBody>, Refusal> {
-        Ok(Some(RequestBody::Read(ReadCommand::Dump {
+        read(ReadCommand::Dump {
             space: known_space(self.space)?,
             start: self.start,
             end: self.end,
-        })))
+        })
     }
 
     fn response(response: RegionResponse) -> Result<DumpResponse, Refusal> {
@@ -43,14 +44,6 @@ impl RawCall for LoadRequest {
     fn into_request_body(self, _: usize) -> Result<Option<RequestBody>, Refusal> {
         let command = self.command.unwrap_or_default();
         known_space(command.space)?;
-        let body = Some(Body::Load(command));
-        Ok(Some(RequestBody::Write(vec![DataCommand {
-            session: None,
-            body,
-        }])))
-    }
-
-    fn response(response: RegionResponse) -> Result<LoadResponse, Refusal> {
-        done(response)
+        write(convert::command(Body::Load(command)))
     }
 }

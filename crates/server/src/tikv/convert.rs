@@ -188,7 +188,7 @@ pub(crate) fn compare_and_swap(
     }))
 }
 
-fn command(body: Body) -> DataCommand {
+pub(crate) fn command(body: Body) -> DataCommand {
     DataCommand {
         session: None,
         body: Some(body),

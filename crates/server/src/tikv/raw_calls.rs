@@ -29,11 +29,16 @@ pub(crate) trait RawCall: Send + 'static {
     fn into_request_body(self, max_key_bytes: usize) -> Result<Option<RequestBody>, Refusal>;
 
     /// Converts the store's response to the wire response. For a write, this is called only if the
-    /// write has taken effect.
+    /// write has taken effect. The default suits a write whose response is empty.
     ///
     /// # Errors
     /// The store's response belongs to another kind of call.
-    fn response(response: RegionResponse) -> Result<Self::Response, Refusal>;
+    fn response(response: RegionResponse) -> Result<Self::Response, Refusal> {
+        match response {
+            RegionResponse::Written(_) => Ok(Self::Response::default()),
+            other => Err(wrong_response(&other)),
+        }
+    }
 
     /// Builds a response that carries an error.
     fn error_response(refusal: Refusal) -> Self::Response;
@@ -80,11 +85,11 @@ macro_rules! common {
 
 pub(crate) use common;
 
-fn read(command: ReadCommand) -> Result<Option<RequestBody>, Refusal> {
+pub(super) fn read(command: ReadCommand) -> Result<Option<RequestBody>, Refusal> {
     Ok(Some(RequestBody::Read(command)))
 }
 
-fn write(command: DataCommand) -> Result<Option<RequestBody>, Refusal> {
+pub(super) fn write(command: DataCommand) -> Result<Option<RequestBody>, Refusal> {
     Ok(Some(RequestBody::Write(vec![command])))
 }
 
@@ -92,14 +97,6 @@ fn write(command: DataCommand) -> Result<Option<RequestBody>, Refusal> {
 pub(crate) fn wrong_response(response: &RegionResponse) -> Refusal {
     // Pass 0 as the store ID. `refuse` uses the ID only for writes with an unknown outcome.
     refuse(unexpected(response), 0)
-}
-
-/// Returns the default response for a write that was executed.
-pub(crate) fn done<R: Default>(response: RegionResponse) -> Result<R, Refusal> {
-    match response {
-        RegionResponse::Written(_) => Ok(R::default()),
-        other => Err(wrong_response(&other)),
-    }
 }
 
 fn pairs(response: RegionResponse) -> Result<Vec<KvPair>, Refusal> {
@@ -238,10 +235,6 @@ impl RawCall for RawPutRequest {
         let put = convert::put(self.key, self.value, self.ttl);
         write(convert::write(space, vec![put]))
     }
-
-    fn response(response: RegionResponse) -> Result<RawPutResponse, Refusal> {
-        done(response)
-    }
 }
 
 impl RawCall for RawBatchPutRequest {
@@ -255,10 +248,6 @@ impl RawCall for RawBatchPutRequest {
         }
         write(convert::write(space, puts))
     }
-
-    fn response(response: RegionResponse) -> Result<RawBatchPutResponse, Refusal> {
-        done(response)
-    }
 }
 
 impl RawCall for RawDeleteRequest {
@@ -267,10 +256,6 @@ impl RawCall for RawDeleteRequest {
     fn into_request_body(self, _: usize) -> Result<Option<RequestBody>, Refusal> {
         let space = convert::space(self.context.as_ref(), &self.cf)?;
         write(convert::write(space, vec![convert::delete(self.key)]))
-    }
-
-    fn response(response: RegionResponse) -> Result<RawDeleteResponse, Refusal> {
-        done(response)
     }
 }
 
@@ -285,10 +270,6 @@ impl RawCall for RawBatchDeleteRequest {
         let deletes = self.keys.into_iter().map(convert::delete).collect();
         write(convert::write(space, deletes))
     }
-
-    fn response(response: RegionResponse) -> Result<RawBatchDeleteResponse, Refusal> {
-        done(response)
-    }
 }
 
 impl RawCall for RawDeleteRangeRequest {
@@ -297,10 +278,6 @@ impl RawCall for RawDeleteRangeRequest {
     fn into_request_body(self, _: usize) -> Result<Option<RequestBody>, Refusal> {
         let space = convert::space(self.context.as_ref(), &self.cf)?;
         write(convert::delete_range(space, self.start_key, self.end_key)?)
-    }
-
-    fn response(response: RegionResponse) -> Result<RawDeleteRangeResponse, Refusal> {
-        done(response)
     }
 }
 
