@@ -70,7 +70,7 @@ pub fn security(global: &Global) -> Result<Option<Arc<Security>>, Failure> {
         ));
     }
     let read = files.map(Security::read).transpose();
-    let read = read.map_err(|error| Failure::error(error.to_string()))?;
+    let read = read.map_err(Failure::error)?;
     Ok(read.map(Arc::new))
 }
 

@@ -21,8 +21,8 @@ pub enum Failure {
 
 impl Failure {
     /// Creates an error with exit code 3. `line` should tell the user what to do.
-    pub fn error(line: impl Into<String>) -> Self {
-        Failure::Error(line.into())
+    pub fn error(line: impl ToString) -> Self {
+        Failure::Error(line.to_string())
     }
 }
 

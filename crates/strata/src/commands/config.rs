@@ -81,5 +81,5 @@ pub fn load(global: &Global, file: Option<&Path>) -> Result<(Config, Vec<String>
     });
     let flags = flags.into_iter().flatten().collect();
     let environment = environment::with_flags(environment::settings()?, flags);
-    Config::load(file, environment).map_err(|error| Failure::error(error.to_string()))
+    Config::load(file, environment).map_err(Failure::error)
 }

@@ -28,7 +28,7 @@ pub async fn run(global: &Global, args: UsageArgs) -> Outcome {
             }
         }
         let found = find_scope(&policy, &name, prefix);
-        scope = Some(found.map_err(|error| Failure::error(error.to_string()))?);
+        scope = Some(found.map_err(Failure::error)?);
     }
     print(global, &client.admin().usage_report(scope).await?)
 }

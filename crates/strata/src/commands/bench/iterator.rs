@@ -64,16 +64,14 @@ pub fn run(global: &Global, args: &IteratorArgs) -> Outcome {
             dir.0.display()
         ))
     })?;
-    let engine = RocksEngine::open(&dir.0, &EngineOptions::default())
-        .map_err(|error| Failure::error(error.to_string()))?;
+    let engine = RocksEngine::open(&dir.0, &EngineOptions::default()).map_err(Failure::error)?;
     let plan = Plan::without_regions(args.keys, args.value_size);
-    fill(&engine, &plan).map_err(|error| Failure::error(error.to_string()))?;
+    fill(&engine, &plan).map_err(Failure::error)?;
     let started = Instant::now();
     let until = started + Duration::from_secs(args.seconds);
     let is_first = std::cell::Cell::new(true);
     let is_due = || is_first.replace(false) || Instant::now() < until;
-    let visited = iterate(&engine, &plan, args.limit, is_due)
-        .map_err(|error| Failure::error(error.to_string()))?;
+    let visited = iterate(&engine, &plan, args.limit, is_due).map_err(Failure::error)?;
     let seconds = started.elapsed().as_secs_f64();
     print(global, args, &visited, seconds)?;
     if visited.wrong > 0 {

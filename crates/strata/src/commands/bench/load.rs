@@ -51,8 +51,7 @@ impl Results {
         Ok(Self {
             elapsed: Duration::ZERO,
             longest_gap: Duration::ZERO,
-            latency: Histogram::new_with_max(LATENCY_MAX_US, 3)
-                .map_err(|error| Failure::error(error.to_string()))?,
+            latency: Histogram::new_with_max(LATENCY_MAX_US, 3).map_err(Failure::error)?,
             operations: 0,
             written_bytes: 0,
             errors: 0,

@@ -82,8 +82,8 @@ impl Drop for Child {
 
 /// Prints the server's address as the first line on stdout, and serves until the process is killed.
 pub fn run(args: NoopServerArgs) -> Outcome {
-    let (config, _) = Config::load(None, crate::environment::settings()?)
-        .map_err(|error| Failure::error(error.to_string()))?;
+    let (config, _) =
+        Config::load(None, crate::environment::settings()?).map_err(Failure::error)?;
     // Use the same runtime settings as a node.
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(strata_server::network_threads(&config))

@@ -42,8 +42,8 @@ pub fn convert(global: &Global, data_dir: &Path, raft_engine: RaftEngine) -> Out
         RaftEngine::Log => RaftEngineKind::Log,
         RaftEngine::Rocksdb => RaftEngineKind::RocksDb,
     };
-    let changes = change_raft_engine(data_dir, &EngineOptions::default(), to)
-        .map_err(|error| Failure::error(error.to_string()))?;
+    let changes =
+        change_raft_engine(data_dir, &EngineOptions::default(), to).map_err(Failure::error)?;
     let json = json!({ "raft_engine": to.to_string(), "changed": changes });
     output::print(global.format, &json, || {
         let before = if changes { "now" } else { "already" };

@@ -35,7 +35,7 @@ pub fn run(global: &Global, path: &Path) -> Outcome {
             Err(DataDirError::InUse { .. }) if has_signalled && Instant::now() < deadline => {
                 std::thread::sleep(STOP_POLL);
             }
-            result => break result.map_err(|error| Failure::error(error.to_string()))?,
+            result => break result.map_err(Failure::error)?,
         }
     };
     let path = path.display();

@@ -13,14 +13,11 @@ use crate::args::Global;
 use crate::exit::{Failure, Outcome};
 use crate::{confirm, output};
 
-fn failed(error: impl ToString) -> Failure {
-    Failure::error(error.to_string())
-}
-
 pub fn rename(global: &Global, path: &Path, token: &str, is_confirmed: bool) -> Outcome {
-    let (dir, ident) = DataDir::open_existing(path, &EngineOptions::default()).map_err(failed)?;
+    let (dir, ident) =
+        DataDir::open_existing(path, &EngineOptions::default()).map_err(Failure::error)?;
     let spec = ClusterSpec::new(&ident.initial_stores, token, ident.regions, ident.replicas)
-        .map_err(failed)?;
+        .map_err(Failure::error)?;
     let (store_id, cluster_id) = (ident.store_id, spec.cluster_id());
     if cluster_id == ident.cluster_id {
         return Err(Failure::No("the directory already has that token, and is unchanged: a copy needs another token than its original".into()));
@@ -32,7 +29,7 @@ pub fn rename(global: &Global, path: &Path, token: &str, is_confirmed: bool) -> 
             path.display()
         ),
     )?;
-    dir.rename_cluster(&ident, &spec).map_err(failed)?;
+    dir.rename_cluster(&ident, &spec).map_err(Failure::error)?;
     output::print(
         global.format,
         &json!({ "store_id": store_id, "cluster_id": cluster_id }),
@@ -45,10 +42,11 @@ pub fn rename(global: &Global, path: &Path, token: &str, is_confirmed: bool) -> 
 }
 
 pub fn clear_reverted(global: &Global, path: &Path, is_confirmed: bool) -> Outcome {
-    let (dir, ident) = DataDir::open_existing(path, &EngineOptions::default()).map_err(failed)?;
+    let (dir, ident) =
+        DataDir::open_existing(path, &EngineOptions::default()).map_err(Failure::error)?;
     let (store_id, raft) = (ident.store_id, &dir.engines().raft);
     let runs = record::get(raft, Cf::RaftLog, RecordKind::Runs, &keys::runs());
-    let mut runs: RunRecord = runs.map_err(failed)?.unwrap_or_default();
+    let mut runs: RunRecord = runs.map_err(Failure::error)?.unwrap_or_default();
     let evidence = std::mem::take(&mut runs.reverted);
     if evidence.is_empty() {
         return Err(Failure::No(format!(
@@ -63,7 +61,8 @@ pub fn clear_reverted(global: &Global, path: &Path, is_confirmed: bool) -> Outco
     )?;
     let mut batch = WriteBatch::new();
     record::put(&mut batch, Cf::RaftLog, keys::runs(), &runs);
-    raft.write(&batch, Durability::Synced).map_err(failed)?;
+    raft.write(&batch, Durability::Synced)
+        .map_err(Failure::error)?;
     output::print(
         global.format,
         &json!({ "store_id": store_id, "evidence": evidence }),

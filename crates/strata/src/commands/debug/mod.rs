@@ -29,10 +29,7 @@ pub fn run(global: &Global, args: DebugArgs) -> Outcome {
     // Raise the open-file limit, because all files of a long Raft log are opened at once. Ignore
     // errors here: if the limit stays too low, opening the directory fails and reports the problem.
     let _ = strata_server::raise_file_limit();
-    let open = || {
-        DataDirReader::open(&data_dir, &EngineOptions::default())
-            .map_err(|error| Failure::error(error.to_string()))
-    };
+    let open = || DataDirReader::open(&data_dir, &EngineOptions::default()).map_err(Failure::error);
     match args.command {
         DebugCommand::Records(command) => print_records(global, open()?.engines(), command),
         DebugCommand::Store => data_dir::show(global, &open()?),
@@ -91,16 +88,12 @@ fn print_pairs(
         }
     };
     view.scan(cf, start, Some(end), Direction::Forward, &mut visit)
-        .map_err(unreadable)?;
+        .map_err(Failure::error)?;
     printed?;
     Ok((count, next))
 }
 
 fn damaged(error: strata_storage::Error) -> Failure {
-    Failure::error(error.to_string())
-}
-
-fn unreadable(error: strata_storage::EngineError) -> Failure {
     Failure::error(error.to_string())
 }
 

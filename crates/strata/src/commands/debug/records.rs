@@ -168,7 +168,7 @@ fn ids(engines: &Engines<impl ReadView>, region_id: Option<u64>) -> Result<BTree
         let scanned = engines
             .raft
             .scan(Cf::RaftLog, &start, Some(&end), direction, &mut visit);
-        scanned.map_err(super::unreadable)?;
+        scanned.map_err(Failure::error)?;
         let Some(id) = first else {
             return Ok(found);
         };
