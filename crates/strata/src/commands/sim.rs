@@ -10,11 +10,9 @@
 use crate::args::{Format, Global, SimArgs};
 use crate::exit::{Failure, Outcome};
 use crate::output;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
-use std::ops::Range;
 use std::path::Path;
-use std::sync::Mutex;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use strata_sim::swarm::{self, Plan, trace_file};
 use strata_sim::{Counters, RunReport, TxnCounters};
@@ -64,31 +62,6 @@ fn with_operations(mut plan: Plan, ops: Option<u64>) -> Plan {
     plan
 }
 
-/// A range of seeds, from which threads claim one at a time.
-struct Seeds {
-    next: AtomicU64,
-    /// Exclusive upper bound.
-    end: u64,
-}
-
-impl Seeds {
-    fn new(range: &Range<u64>) -> Self {
-        Seeds {
-            next: AtomicU64::new(range.start),
-            end: range.end,
-        }
-    }
-
-    /// Claims the next seed, or returns `None` if none is left. The counter is never incremented
-    /// past `end`, so it cannot wrap around after `u64::MAX`.
-    fn take(&self) -> Option<u64> {
-        let following = |seed: u64| (seed < self.end).then(|| seed + 1);
-        self.next
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, following)
-            .ok()
-    }
-}
-
 /// The totals of many runs.
 #[derive(Default)]
 struct Sums {
@@ -128,23 +101,22 @@ fn run_many(global: &Global, args: &SimArgs) -> Outcome {
         .unwrap_or(cores)
         .min(args.seeds.end - args.seeds.start);
     let begun = Instant::now();
-    let seeds = Seeds::new(&args.seeds);
+    let seeds = Mutex::new(args.seeds.clone());
+    let next_seed = || seeds.lock().next();
     let sums = Mutex::new(Sums::default());
     // The first error from writing to stdout.
     let printed = Mutex::new(Ok(()));
     std::thread::scope(|scope| {
         for _ in 0..threads {
             scope.spawn(|| {
-                while let Some(seed) = seeds.take() {
+                while let Some(seed) = next_seed() {
                     let plan = with_operations(draw(args, seed), args.ops);
                     let run = plan.run();
-                    let mut sums = sums.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
+                    let mut sums = sums.lock();
                     sums.add(&run);
                     if let Err(failure) = run {
                         let outcome = print_failing_seed(global, args, seed, &failure);
-                        let mut printed = printed
-                            .lock()
-                            .unwrap_or_else(|poisoned| poisoned.into_inner());
+                        let mut printed = printed.lock();
                         if printed.is_ok() {
                             *printed = outcome;
                         }
@@ -153,12 +125,8 @@ fn run_many(global: &Global, args: &SimArgs) -> Outcome {
             });
         }
     });
-    printed
-        .into_inner()
-        .unwrap_or_else(|poisoned| poisoned.into_inner())?;
-    let sums = sums
-        .into_inner()
-        .unwrap_or_else(|poisoned| poisoned.into_inner());
+    printed.into_inner()?;
+    let sums = sums.into_inner();
     print_sums(global, &sums, threads, begun.elapsed())?;
     if sums.failed > 0 {
         return Err(Failure::No(format!(
@@ -363,17 +331,4 @@ fn read(path: &Path) -> Result<String, Failure> {
 
 fn of_file(path: &Path, error: impl std::fmt::Display) -> Failure {
     Failure::error(format!("{}: {error}", path.display()))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn seed_counter_does_not_wrap_around() {
-        let seeds = Seeds::new(&(u64::MAX - 2..u64::MAX));
-        let taken: Vec<Option<u64>> = (0..5).map(|_| seeds.take()).collect();
-        let last = [Some(u64::MAX - 2), Some(u64::MAX - 1), None, None, None];
-        assert_eq!(taken, last);
-    }
 }

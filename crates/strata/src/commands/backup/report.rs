@@ -1,8 +1,7 @@
 //! Displays an archive's contents and a command's progress.
 
-use std::sync::{Mutex, PoisonError};
-
 use indicatif::ProgressBar;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use strata_backup::archive::{Summary, version};
 use strata_backup::{
@@ -24,7 +23,7 @@ pub struct StageBar(Mutex<Option<ProgressBar>>);
 
 impl StageBar {
     fn replace(&self, bar: Option<ProgressBar>) {
-        let mut current = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.0.lock();
         if let Some(old) = std::mem::replace(&mut *current, bar) {
             old.finish_and_clear();
         }
@@ -56,7 +55,7 @@ impl Progress for StageBar {
     }
 
     fn advance(&self, bytes: u64) {
-        if let Some(bar) = &*self.0.lock().unwrap_or_else(PoisonError::into_inner) {
+        if let Some(bar) = &*self.0.lock() {
             bar.inc(bytes);
         }
     }

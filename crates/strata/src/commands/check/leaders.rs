@@ -12,8 +12,9 @@
 
 use super::plan::Plan;
 use crate::http_get::{http_get, member_page, parse};
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 use strata_client::Scheduler;
 use strata_server::pages::region::RegionPage;
@@ -109,14 +110,8 @@ impl Watch {
     /// Stops polling and returns the observed leaders.
     pub async fn end(mut self) -> Leaders {
         self.polls.shutdown().await;
-        std::mem::take(&mut *lock(&self.leaders))
+        std::mem::take(&mut *self.leaders.lock())
     }
-}
-
-fn lock(leaders: &Mutex<Leaders>) -> std::sync::MutexGuard<'_, Leaders> {
-    leaders
-        .lock()
-        .unwrap_or_else(|poisoned| poisoned.into_inner())
 }
 
 async fn poll(
@@ -134,7 +129,7 @@ async fn poll(
             let page = http_get(&address, &path, POLL_TIMEOUT, security);
             let page = member_page(cluster_id, &address, POLL_TIMEOUT, security, page).await;
             let response = page.ok().and_then(|(_, body)| parse_page(&body));
-            lock(&leaders).add(store_id, *region_id, response);
+            leaders.lock().add(store_id, *region_id, response);
         }
         tokio::time::sleep(POLL).await;
     }
