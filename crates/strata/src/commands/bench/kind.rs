@@ -5,7 +5,7 @@
 //! compares the whole response with the expected pairs.
 
 use super::plan::Plan;
-use super::server::Server;
+use super::server::{CallResult, Server};
 use super::txn;
 use crate::args::{Api, Target};
 use crate::exit::Failure;
@@ -139,7 +139,7 @@ impl Kind {
     ///
     /// # Errors
     /// The client's error message.
-    pub async fn call(self, server: &Server, plan: &Plan, chosen: &[u64]) -> Result<bool, String> {
+    pub async fn call(self, server: &Server, plan: &Plan, chosen: &[u64]) -> CallResult<bool> {
         let Some(first) = chosen.first().copied() else {
             return Ok(true);
         };
@@ -171,7 +171,7 @@ impl Kind {
                 ))
                 .await
             }
-            Kind::Timestamp => Box::pin(server.transactions()?.timestamp()).await,
+            Kind::Timestamp => Ok(Box::pin(server.transactions()?.timestamp()).await?),
             Kind::Scan { .. } => {
                 let found = Box::pin(server.scan(plan.key(first), chosen.len())).await?;
                 Ok(are_pairs(plan, chosen, &found))

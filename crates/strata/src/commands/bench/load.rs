@@ -167,7 +167,9 @@ impl Worker {
                 Ok(correct) => self.on_response(correct, begun, started),
                 Err(error) => {
                     self.results.errors += 1;
-                    self.results.first_error.get_or_insert(error);
+                    self.results
+                        .first_error
+                        .get_or_insert_with(|| error.to_string());
                     self.live.errors.fetch_add(1, Ordering::Relaxed);
                 }
             }

@@ -15,6 +15,9 @@ const BATCH: usize = 4096;
 /// Number of concurrent puts when loading a server that has no batch call.
 const CONCURRENT_PUTS: usize = 128;
 
+/// The result of a call to any kind of server. A benchmark only counts and prints the errors.
+pub type CallResult<T> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
+
 /// A cluster under load; clones share connections.
 #[derive(Clone)]
 pub enum Server {
@@ -72,15 +75,13 @@ impl Server {
     ///
     /// # Errors
     /// The client's error message.
-    pub async fn put(&self, key: &Bytes, value: Bytes) -> Result<(), String> {
+    pub async fn put(&self, key: &Bytes, value: Bytes) -> CallResult<()> {
         match self {
-            Server::Strata(client) => {
-                let put = client.put(key, value).await;
-                put.map_err(|error| error.to_string())
-            }
-            Server::Txn(txn) => Box::pin(txn.put(vec![(key.clone(), value)])).await,
-            Server::Etcd(client) => client.put(key, value).await,
+            Server::Strata(client) => client.put(key, value).await?,
+            Server::Txn(txn) => Box::pin(txn.put(vec![(key.clone(), value)])).await?,
+            Server::Etcd(client) => client.put(key, value).await?,
         }
+        Ok(())
     }
 
     /// Reads one key. The read is linearizable, except that a transactional key is read as of the
@@ -88,21 +89,20 @@ impl Server {
     ///
     /// # Errors
     /// Same as [`Self::put`].
-    pub async fn get(&self, key: &Bytes) -> Result<Option<Bytes>, String> {
-        match self {
-            Server::Strata(client) => client.get(key).await.map_err(|error| error.to_string()),
-            Server::Txn(txn) => Box::pin(txn.get(key)).await,
-            Server::Etcd(client) => client.get(key).await,
-        }
+    pub async fn get(&self, key: &Bytes) -> CallResult<Option<Bytes>> {
+        Ok(match self {
+            Server::Strata(client) => client.get(key).await?,
+            Server::Txn(txn) => Box::pin(txn.get(key)).await?,
+            Server::Etcd(client) => client.get(key).await?,
+        })
     }
 
     /// Writes several keys with one request per region.
     ///
     /// # Errors
     /// Same as [`Self::put`]. Also fails unless the load uses StrataKV's raw keys.
-    pub async fn batch_put(&self, pairs: Vec<(Bytes, Bytes)>) -> Result<(), String> {
-        let put = self.raw()?.batch_put(pairs, 0).await;
-        put.map_err(|error| error.to_string())
+    pub async fn batch_put(&self, pairs: Vec<(Bytes, Bytes)>) -> CallResult<()> {
+        Ok(self.raw()?.batch_put(pairs, 0).await?)
     }
 
     /// Reads several keys with one request per region. Returns those that exist, in the order of
@@ -110,26 +110,24 @@ impl Server {
     ///
     /// # Errors
     /// Same as [`Self::batch_put`].
-    pub async fn batch_get(&self, keys: Vec<Bytes>) -> Result<Vec<(Bytes, Bytes)>, String> {
-        let found = self.raw()?.batch_get(keys).await;
-        found.map_err(|error| error.to_string())
+    pub async fn batch_get(&self, keys: Vec<Bytes>) -> CallResult<Vec<(Bytes, Bytes)>> {
+        Ok(self.raw()?.batch_get(keys).await?)
     }
 
     /// Reads up to `limit` pairs, starting at `start`.
     ///
     /// # Errors
     /// Same as [`Self::batch_put`].
-    pub async fn scan(&self, start: Bytes, limit: usize) -> Result<Vec<(Bytes, Bytes)>, String> {
+    pub async fn scan(&self, start: Bytes, limit: usize) -> CallResult<Vec<(Bytes, Bytes)>> {
         let scan = Scan {
             start,
             limit: Some(limit),
             ..Scan::default()
         };
-        let found = self.raw()?.scan(scan).await;
-        found.map_err(|error| error.to_string())
+        Ok(self.raw()?.scan(scan).await?)
     }
 
-    fn raw(&self) -> Result<&RawClient, String> {
+    fn raw(&self) -> CallResult<&RawClient> {
         match self {
             Server::Strata(client) => Ok(client),
             _ => Err("batches and scans are supported only for raw keys".into()),
@@ -140,7 +138,7 @@ impl Server {
     ///
     /// # Errors
     /// If the load does not use transactional keys.
-    pub fn transactions(&self) -> Result<&Transactions, String> {
+    pub fn transactions(&self) -> CallResult<&Transactions> {
         match self {
             Server::Txn(txn) => Ok(txn),
             _ => Err("the load has no transactional client".into()),
@@ -151,17 +149,13 @@ impl Server {
     ///
     /// # Errors
     /// The first error, as for [`Self::put`].
-    pub async fn load(
-        &self,
-        pairs: impl Iterator<Item = (Bytes, Bytes)> + Send,
-    ) -> Result<(), String> {
+    pub async fn load(&self, pairs: impl Iterator<Item = (Bytes, Bytes)> + Send) -> CallResult<()> {
         let mut pairs = pairs.peekable();
         match self {
             Server::Strata(client) => {
                 while pairs.peek().is_some() {
                     let batch = pairs.by_ref().take(BATCH).collect();
-                    let put = client.batch_put(batch, 0).await;
-                    put.map_err(|error| error.to_string())?;
+                    client.batch_put(batch, 0).await?;
                 }
             }
             Server::Txn(txn) => {

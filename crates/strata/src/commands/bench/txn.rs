@@ -2,7 +2,7 @@
 
 use super::etcd::EtcdClient;
 use super::plan::Plan;
-use super::server::Server;
+use super::server::{CallResult, Server};
 use crate::args::Api;
 use crate::connect;
 use bytes::Bytes;
@@ -48,33 +48,31 @@ impl Transactions {
         Ok(())
     }
 
-    pub async fn get(&self, key: &[u8]) -> Result<Option<Bytes>, String> {
-        let value = self.snapshot.get(key).await;
-        value.map_err(|error| error.to_string())
+    pub async fn get(&self, key: &[u8]) -> TxnResult<Option<Bytes>> {
+        self.snapshot.get(key).await
     }
 
     /// Writes pairs in one transaction.
-    pub async fn put(&self, pairs: Vec<(Bytes, Bytes)>) -> Result<(), String> {
+    pub async fn put(&self, pairs: Vec<(Bytes, Bytes)>) -> TxnResult<()> {
         let written = self.client.run(async move |txn| {
             for (key, value) in &pairs {
                 txn.put(key, value.clone()).await?;
             }
             Ok(())
         });
-        written.await.map_err(|error| error.to_string())
+        written.await
     }
 
     /// Gets a timestamp, and returns whether it is greater than every timestamp that any client had
     /// received before this call.
-    pub async fn timestamp(&self) -> Result<bool, String> {
+    pub async fn timestamp(&self) -> TxnResult<bool> {
         let before = self.highest.load(Ordering::SeqCst);
-        let timestamp = self.client.timestamp().await;
-        let version = timestamp.map_err(|error| error.to_string())?.version();
+        let version = self.client.timestamp().await?.version();
         self.highest.fetch_max(version, Ordering::SeqCst);
         Ok(version > before)
     }
 
-    async fn transfer(&self, keys: [Bytes; 2]) -> Result<bool, String> {
+    async fn transfer(&self, keys: [Bytes; 2]) -> TxnResult<bool> {
         let transferred = self.client.run(async move |txn| {
             let found = txn.batch_get(&keys).await?;
             let value = |key: &Bytes| found.iter().find(|pair| pair.0 == key).map(|pair| &pair.1);
@@ -86,7 +84,7 @@ impl Transactions {
             }
             Ok(true)
         });
-        transferred.await.map_err(|error| error.to_string())
+        transferred.await
     }
 }
 
@@ -107,11 +105,11 @@ fn after_transfer([from, to]: [Option<&Bytes>; 2]) -> Option<[Bytes; 2]> {
 
 /// Reads two accounts in one call and writes both atomically, retrying after a conflict. Returns
 /// false if an account has no valid balance.
-pub async fn transfer(server: &Server, keys: [Bytes; 2]) -> Result<bool, String> {
-    match server {
-        Server::Etcd(client) => transfer_in_etcd(client, keys).await,
-        _ => server.transactions()?.transfer(keys).await,
-    }
+pub async fn transfer(server: &Server, keys: [Bytes; 2]) -> CallResult<bool> {
+    Ok(match server {
+        Server::Etcd(client) => transfer_in_etcd(client, keys).await?,
+        _ => server.transactions()?.transfer(keys).await?,
+    })
 }
 
 async fn transfer_in_etcd(client: &EtcdClient, keys: [Bytes; 2]) -> Result<bool, String> {
@@ -132,7 +130,7 @@ async fn transfer_in_etcd(client: &EtcdClient, keys: [Bytes; 2]) -> Result<bool,
 }
 
 /// Returns whether the accounts still add up to their opening total.
-pub async fn is_total_unchanged(server: &Server, plan: &Plan) -> Result<bool, String> {
+pub async fn is_total_unchanged(server: &Server, plan: &Plan) -> CallResult<bool> {
     let mut difference = 0;
     for index in 0..plan.keys() {
         let Some(balance) = balance(server.get(&plan.key(index)).await?.as_ref()) else {
