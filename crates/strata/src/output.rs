@@ -5,6 +5,8 @@ use crate::exit::{Failure, Outcome};
 use crate::output_file::{Stream, has_data};
 use serde_json::Value;
 use std::io::Write;
+use std::time::Duration;
+use strata_proto::metapb::{Peer, PeerRole};
 
 /// Prints either `json` on one line or the result of `text`, depending on the format. Prints to
 /// stderr instead of stdout if stdout is reserved for data, such as an export or an archive.
@@ -103,6 +105,25 @@ pub fn bytes(count: u64) -> String {
         format!("{count} B")
     } else {
         format!("{value:.1} {}", UNITS[unit])
+    }
+}
+
+/// Formats a duration in whole seconds, minutes or hours.
+pub fn rounded(duration: Duration) -> String {
+    match duration.as_secs() {
+        seconds @ ..120 => format!("{seconds} s"),
+        seconds @ 120..7200 => format!("{} min", seconds / 60),
+        seconds => format!("{} h", seconds / 3600),
+    }
+}
+
+/// Returns the name of a peer's role in its Raft group.
+pub fn peer_role(peer: &Peer) -> &'static str {
+    match peer.role() {
+        PeerRole::Voter => "voter",
+        PeerRole::Learner => "learner",
+        PeerRole::IncomingVoter => "incoming voter",
+        PeerRole::DemotingVoter => "demoting voter",
     }
 }
 

@@ -13,6 +13,7 @@ use super::report::StageBar;
 use super::{connect, random_id, selection};
 use crate::args::{FollowArgs, Global, S3Args, backup_id};
 use crate::exit::{Failure, Outcome};
+use crate::output::rounded;
 use crate::signals::{Hangup, Stop};
 use crate::{output, text};
 
@@ -171,14 +172,6 @@ fn lag(status: &Status) -> Option<Duration> {
         .duration_since(UNIX_EPOCH)
         .unwrap_or_default();
     Some(now.saturating_sub(Duration::from_millis(latest.physical as u64)))
-}
-
-fn rounded(duration: Duration) -> String {
-    match duration.as_secs() {
-        seconds @ ..120 => format!("{seconds} s"),
-        seconds @ 120..7200 => format!("{} min", seconds / 60),
-        seconds => format!("{} h", seconds / 3600),
-    }
 }
 
 fn only_keyspace(status: &Status) -> Option<&str> {

@@ -7,7 +7,7 @@ use crate::{output, text};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
-use strata_proto::metapb::{Peer, PeerRole, Region};
+use strata_proto::metapb::{Peer, Region};
 use strata_proto::raft_serverpb::{PeerState, RegionLocalState};
 use strata_storage::{
     Cf, Direction, Engines, ReadView, keys, read_all_region_states, read_apply_state,
@@ -131,13 +131,7 @@ fn state_name(state: PeerState) -> &'static str {
 }
 
 fn peer(peer: &Peer) -> Value {
-    let role = match peer.role() {
-        PeerRole::Voter => "voter",
-        PeerRole::Learner => "learner",
-        PeerRole::IncomingVoter => "incoming voter",
-        PeerRole::DemotingVoter => "demoting voter",
-    };
-    json!({ "peer_id": peer.id, "store_id": peer.store_id, "role": role })
+    json!({ "peer_id": peer.id, "store_id": peer.store_id, "role": output::peer_role(peer) })
 }
 
 /// Returns `region_id` if it is given, and otherwise the IDs of all regions that have a record in

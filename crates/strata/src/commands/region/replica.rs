@@ -10,7 +10,7 @@ use crate::output;
 use serde_json::{Value, json};
 use std::time::Duration;
 use strata_client::{RegionInfo, Scheduler};
-use strata_proto::metapb::{Peer, PeerRole};
+use strata_proto::metapb::Peer;
 use strata_server::pages::region::RegionPage;
 
 /// Timeout for fetching a page. A running node responds much sooner.
@@ -53,16 +53,6 @@ pub async fn query_all(
 }
 
 impl Replica {
-    /// Returns the replica's role in the region's membership.
-    fn role(&self) -> &'static str {
-        match self.peer.role() {
-            PeerRole::Voter => "voter",
-            PeerRole::Learner => "learner",
-            PeerRole::IncomingVoter => "incoming voter",
-            PeerRole::DemotingVoter => "demoting voter",
-        }
-    }
-
     /// Returns the Raft state that the replica itself reports.
     fn raft_state(&self) -> &'static str {
         match self.state.as_ref().map(|state| &state.leader) {
@@ -88,7 +78,7 @@ impl Replica {
             "store_id": self.peer.store_id,
             "peer_id": self.peer.id,
             "address": self.address,
-            "role": self.role(),
+            "role": output::peer_role(&self.peer),
             "state": self.raft_state(),
         });
         match &self.state {
@@ -116,7 +106,7 @@ impl Replica {
         let mut row = vec![
             self.peer.store_id.to_string(),
             self.peer.id.to_string(),
-            self.role().into(),
+            output::peer_role(&self.peer).into(),
             self.raft_state().into(),
         ];
         match &self.state {

@@ -154,11 +154,10 @@ fn shown(findings: &[FindingEntry]) -> String {
 
 fn ago(since_ms: u64) -> String {
     let since = std::time::UNIX_EPOCH + Duration::from_millis(since_ms);
-    match since.elapsed().map_or(0, |elapsed| elapsed.as_secs()) {
-        seconds if seconds < 120 => format!("{seconds} s ago"),
-        seconds if seconds < 7200 => format!("{} min ago", seconds / 60),
-        seconds => format!("{} h ago", seconds / 3600),
-    }
+    format!(
+        "{} ago",
+        output::rounded(since.elapsed().unwrap_or_default())
+    )
 }
 
 /// Prints the key's lock, and then the latencies of the calls and writes that were sampled on the
