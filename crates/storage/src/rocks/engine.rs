@@ -180,31 +180,12 @@ impl RocksEngine {
             Err(_) if purpose == Purpose::DamagedCopy => FlushNumber::default(),
             number => number.map_err(refused)?,
         };
+        let mut inner = Inner::new(db, kind, options, with, clocks, detector);
+        inner.flush_number = flush_number;
+        inner.reserve_bytes = reserve_bytes;
+        inner.is_held = Mutex::new(is_held);
         Ok(Self {
-            inner: Arc::new(Inner {
-                flush_number,
-                paces_flushes: AtomicBool::new(false),
-                // SAFETY: `families` and `db` are both fields of `Inner`, which drops `families`
-                // first.
-                families: unsafe { Families::of(&db, kind) },
-                db,
-                settings: (options.clone(), with.cache.clone()),
-                kind,
-                wal: options.wal(kind),
-                clocks,
-                failure: Mutex::new(None),
-                detector,
-                holds: AtomicUsize::new(0),
-                skipped_groups: SkippedGroups::default(),
-                surveys: Surveys::default(),
-                shrunk: Shrunk::default(),
-                reserve_bytes,
-                is_held: Mutex::new(is_held),
-                writes_blobs: AtomicBool::new(false),
-                layouts: Layouts::default(),
-                empty_ranges: EmptyRanges::default(),
-                _keep: with.keep,
-            }),
+            inner: Arc::new(inner),
         })
     }
 
@@ -270,7 +251,20 @@ impl Inner {
             dir: dir.to_owned(),
             detail: with_advice(error),
         })?;
-        Ok(Self {
+        let detector = Detector::new(kind, Damage::default());
+        Ok(Self::new(db, kind, options, with, clocks, detector))
+    }
+
+    /// Wraps a database that was just opened. It starts without a reserve of free space.
+    fn new(
+        db: Database,
+        kind: EngineKind,
+        options: &EngineOptions,
+        with: OpenWith<'_>,
+        clocks: ExpiryClocks,
+        detector: Arc<Detector>,
+    ) -> Self {
+        Self {
             // SAFETY: `families` and `db` are both fields of `Inner`, which drops `families` first.
             families: unsafe { Families::of(&db, kind) },
             db,
@@ -281,7 +275,7 @@ impl Inner {
             flush_number: FlushNumber::default(),
             paces_flushes: AtomicBool::new(false),
             failure: Mutex::new(None),
-            detector: Detector::new(kind, Damage::default()),
+            detector,
             holds: AtomicUsize::new(0),
             skipped_groups: SkippedGroups::default(),
             surveys: Surveys::default(),
@@ -292,7 +286,7 @@ impl Inner {
             layouts: Layouts::default(),
             empty_ranges: EmptyRanges::default(),
             _keep: with.keep,
-        })
+        }
     }
 }
 
