@@ -146,5 +146,5 @@ pub enum DataDirError {
     Engine(#[from] OpenError),
     /// An engine failed, or the engines do not have a consistent store identity.
     #[error(transparent)]
-    Storage(Error),
+    Storage(#[from] Error),
 }

@@ -43,7 +43,6 @@ use strata_proto::stratapb::StoreIdent;
 use crate::bootstrap;
 use crate::disk::DiskEngine;
 use crate::engine::{EngineKind, Engines};
-use crate::error::Error;
 use crate::rocks::{EngineOptions, OpenWith, RaftEngineKind};
 use crate::wal::WalDamage;
 use files::DataDirLock;
@@ -323,12 +322,6 @@ fn open_engines(
     diagnosis::check_recorded_damage(&raft, &raft_dir)?;
     let kv = open(EngineKind::Kv)?;
     Ok(Engines::new(kv, raft))
-}
-
-impl From<Error> for DataDirError {
-    fn from(error: Error) -> Self {
-        Self::Storage(error)
-    }
 }
 
 #[cfg(test)]

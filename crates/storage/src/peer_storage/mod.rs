@@ -354,19 +354,6 @@ impl<E: Engine> PeerStorage<E> {
         }
     }
 
-    /// Adds the deletion of this region's records and log to the batches `kv` and `raft`. To
-    /// destroy the peer, the caller then adds the tombstone to `kv`, and syncs `kv` before `raft`
-    /// (rule `tombstone-before-log`).
-    pub fn clear_meta(&self, kv: &mut WriteBatch, raft: &mut WriteBatch) {
-        let region_id = self.region.id;
-        let (start, end) = keys::region_raft_range(region_id);
-        kv.delete_range(Cf::Raft, start.clone(), end.clone());
-        kv.delete(Cf::Raft, keys::region_state(region_id));
-        let (session_start, session_end) = keys::session_range(region_id);
-        kv.delete_range(Cf::Raft, session_start, session_end);
-        raft.delete_range(Cf::RaftLog, start, end);
-    }
-
     fn append_entries(&mut self, number: u64, entries: &[Entry], batch: &mut WriteBatch) {
         let (Some(first), Some(last)) = (entries.first(), entries.last()) else {
             return;

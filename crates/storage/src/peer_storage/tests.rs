@@ -1,6 +1,6 @@
 //! Tests of `PeerStorage`: Raft's reads, crash recovery and the startup check.
 //!
-//! The tests of `term`, `entries`, `append` and `clear_meta` are ported from TinyKV.
+//! The tests of `term`, `entries` and `append` are ported from TinyKV.
 
 use bytes::Bytes;
 use proptest::prelude::*;
@@ -270,50 +270,6 @@ fn appended_entries_are_readable_before_they_are_written() {
     storage.on_persisted(2, 0);
     assert_eq!(storage.persisted_index(), 5);
     assert_eq!(load(storage.engines()).unwrap().last(), storage.last());
-}
-
-#[test]
-fn peer_storage_clear_meta_deletes_only_its_own_region() {
-    let (engines, storage) = three_four_five();
-    let count = |engines: &Engines<MemEngine>| {
-        let mut count = (0, 0);
-        let mut visit = |_: &[u8], _: &[u8]| {
-            count.0 += 1;
-            std::ops::ControlFlow::Continue(())
-        };
-        let forward = crate::Direction::Forward;
-        engines
-            .kv
-            .scan(Cf::Raft, b"", None, forward, &mut visit)
-            .unwrap();
-        let mut visit = |_: &[u8], _: &[u8]| {
-            count.1 += 1;
-            std::ops::ControlFlow::Continue(())
-        };
-        engines
-            .raft
-            .scan(Cf::RaftLog, b"", None, forward, &mut visit)
-            .unwrap();
-        count
-    };
-    // Add a client session for this region. Also add records that belong to the neighbouring
-    // regions.
-    let mut kv = WriteBatch::new();
-    kv.put(Cf::Raft, keys::session(REGION, &[1; 20]), "session");
-    kv.put(Cf::Raft, keys::apply_state(REGION + 1), "neighbour");
-    engines.kv.write(&kv, Durability::Synced).unwrap();
-    let mut raft = WriteBatch::new();
-    raft.put(Cf::RaftLog, keys::raft_log(REGION - 1, 9), "neighbour");
-    engines.raft.write(&raft, Durability::Synced).unwrap();
-    assert_eq!(count(&engines), (4, 4));
-    let (mut kv, mut raft) = (WriteBatch::new(), WriteBatch::new());
-    storage.clear_meta(&mut kv, &mut raft);
-    engines.kv.write(&kv, Durability::Synced).unwrap();
-    engines.raft.write(&raft, Durability::Synced).unwrap();
-    assert_eq!(count(&engines), (1, 1), "the neighbours stay");
-    let options = PeerStorageOptions::default();
-    let loaded = PeerStorage::load(&engines, REGION, PEER, &options).unwrap();
-    assert!(loaded.is_none());
 }
 
 #[test]
