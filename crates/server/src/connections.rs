@@ -179,38 +179,3 @@ pub(crate) fn root_cause(status: &Status) -> String {
         }
     }
 }
-
-#[cfg(test)]
-impl Connections {
-    /// Creates `Connections` for tests. The store is admitted, belongs to cluster 9, and keeps its
-    /// records in memory.
-    pub(crate) fn in_memory(
-        store_id: u64,
-        addresses: BTreeMap<u64, String>,
-        config: &crate::config::Config,
-    ) -> Arc<Self> {
-        let ident = strata_proto::stratapb::StoreIdent {
-            cluster_id: 9,
-            store_id,
-            incarnation: 70 + store_id,
-            admitted: true,
-            ..Default::default()
-        };
-        let process = strata_control::membership::Process {
-            store: strata_proto::metapb::Store {
-                address: addresses[&store_id].clone(),
-                ..Default::default()
-            },
-            election_timeout: config.raft.election_timeout(),
-            boot: 1,
-        };
-        let records = Box::new(strata_storage::MemEngine::new_pair());
-        let own_address = addresses[&store_id].clone();
-        let cluster = Cluster::load(ident, process, addresses, records).unwrap();
-        let connector = Connector {
-            config: config.transport.clone(),
-            security: None,
-        };
-        Connections::new(Arc::new(cluster), connector, &own_address)
-    }
-}

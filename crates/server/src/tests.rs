@@ -1,3 +1,49 @@
 //! Tests that span several modules of the crate.
 
 mod fuzz;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use strata_control::Cluster;
+use strata_control::membership::Process;
+use strata_proto::metapb::Store;
+use strata_proto::stratapb::StoreIdent;
+use strata_storage::MemEngine;
+
+use crate::config::Config;
+use crate::connections::{Connections, Connector};
+
+impl Connections {
+    /// Creates `Connections` for tests. The store is admitted, belongs to cluster 9, and keeps its
+    /// records in memory.
+    pub(crate) fn in_memory(
+        store_id: u64,
+        addresses: BTreeMap<u64, String>,
+        config: &Config,
+    ) -> Arc<Self> {
+        let ident = StoreIdent {
+            cluster_id: 9,
+            store_id,
+            incarnation: 70 + store_id,
+            admitted: true,
+            ..Default::default()
+        };
+        let process = Process {
+            store: Store {
+                address: addresses[&store_id].clone(),
+                ..Default::default()
+            },
+            election_timeout: config.raft.election_timeout(),
+            boot: 1,
+        };
+        let records = Box::new(MemEngine::new_pair());
+        let own_address = addresses[&store_id].clone();
+        let cluster = Cluster::load(ident, process, addresses, records).unwrap();
+        let connector = Connector {
+            config: config.transport.clone(),
+            security: None,
+        };
+        Connections::new(Arc::new(cluster), connector, &own_address)
+    }
+}

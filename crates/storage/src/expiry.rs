@@ -150,12 +150,6 @@ impl ExpiryClocks {
         let state = self.state.lock();
         state.open.first().is_some_and(|oldest| *oldest < number)
     }
-
-    /// Returns the number of open snapshots.
-    #[must_use]
-    pub fn open_snapshots(&self) -> usize {
-        self.state.lock().open.len()
-    }
 }
 
 /// Returns whether compaction may drop `value`, which is stored under `key`. It may do so if the
@@ -176,6 +170,13 @@ pub fn may_drop(clocks: &ExpiryLookup, cf: Cf, key: &[u8], value: &[u8]) -> bool
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    impl ExpiryClocks {
+        /// Returns the number of open snapshots.
+        pub(crate) fn open_snapshots(&self) -> usize {
+            self.state.lock().open.len()
+        }
+    }
 
     fn fixed(clock_ms: u64) -> Arc<ExpiryLookup> {
         Arc::new(move |_, _| Some(clock_ms))

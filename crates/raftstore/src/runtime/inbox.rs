@@ -118,7 +118,7 @@ mod tests {
     use std::task::{Context, Waker};
     use std::time::Duration;
 
-    use super::super::mailbox::Wakes;
+    use super::super::mailbox::tests::Wakes;
     use super::*;
     use crate::request::pending::{Expiry, ReadBody};
     use crate::request::{Cancellation, ReadCommand, RegionResponse, Reply};

@@ -122,19 +122,6 @@ impl<T> Drop for MailSender<T> {
     }
 }
 
-#[cfg(test)]
-impl<T> MailReceiver<T> {
-    /// Waits up to `time` for `wanted` mails, and returns those that arrived.
-    pub fn take_within(&self, wanted: usize, time: std::time::Duration) -> Vec<T> {
-        let (began, mut mails) = (std::time::Instant::now(), Vec::new());
-        while mails.len() < wanted && began.elapsed() < time {
-            self.take(&mut mails);
-            std::thread::sleep(std::time::Duration::from_millis(5));
-        }
-        mails
-    }
-}
-
 impl<T> MailReceiver<T> {
     /// Appends all queued mail to `mails`, without blocking.
     pub fn take(&self, mails: &mut impl Extend<T>) {
@@ -188,28 +175,37 @@ impl<T> Drop for MailReceiver<T> {
     }
 }
 
-/// A waker that counts its wakeups, for tests.
 #[cfg(test)]
-#[derive(Default)]
-pub(super) struct Wakes(std::sync::atomic::AtomicUsize);
-
-#[cfg(test)]
-impl Wakes {
-    pub fn count(&self) -> usize {
-        self.0.load(std::sync::atomic::Ordering::SeqCst)
-    }
-}
-
-#[cfg(test)]
-impl std::task::Wake for Wakes {
-    fn wake(self: Arc<Self>) {
-        self.0.fetch_add(1, std::sync::atomic::Ordering::SeqCst);
-    }
-}
-
-#[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
+
+    impl<T> MailReceiver<T> {
+        /// Waits up to `time` for `wanted` mails, and returns those that arrived.
+        pub fn take_within(&self, wanted: usize, time: std::time::Duration) -> Vec<T> {
+            let (began, mut mails) = (std::time::Instant::now(), Vec::new());
+            while mails.len() < wanted && began.elapsed() < time {
+                self.take(&mut mails);
+                std::thread::sleep(std::time::Duration::from_millis(5));
+            }
+            mails
+        }
+    }
+
+    /// A waker that counts its wakeups, for tests.
+    #[derive(Default)]
+    pub struct Wakes(std::sync::atomic::AtomicUsize);
+
+    impl Wakes {
+        pub fn count(&self) -> usize {
+            self.0.load(std::sync::atomic::Ordering::SeqCst)
+        }
+    }
+
+    impl std::task::Wake for Wakes {
+        fn wake(self: Arc<Self>) {
+            self.0.fetch_add(1, std::sync::atomic::Ordering::SeqCst);
+        }
+    }
 
     #[test]
     fn all_queued_mail_is_received_at_once_and_in_order() {

@@ -189,18 +189,6 @@ impl RocksEngine {
         })
     }
 
-    /// Returns the registry of expiry clocks and open snapshots that the compaction filter uses.
-    #[must_use]
-    pub fn expiry_clocks(&self) -> &ExpiryClocks {
-        &self.inner.clocks
-    }
-
-    /// Returns the guard that a synced write holds while it waits for the disk.
-    #[cfg(test)]
-    pub(super) fn inner_hold(&self) -> impl Drop {
-        self.inner.hold()
-    }
-
     /// Compacts a whole column family, running its compaction filter, and waits for completion.
     ///
     /// # Errors
@@ -212,12 +200,6 @@ impl RocksEngine {
         let whole = None::<&[u8]>;
         self.inner.db.compact_range_cf(handle, whole, whole);
         Ok(())
-    }
-
-    /// Returns the size of the engine's SST files and blob files.
-    #[cfg(test)]
-    pub(crate) fn data_bytes(&self) -> Result<u64, super::VerifyError> {
-        Ok(self.live_tables()?.iter().map(|file| file.bytes).sum())
     }
 }
 

@@ -24,6 +24,11 @@ use crate::batch::WriteBatch;
 use crate::engine::{Cf, Direction, Durability, Engine, EngineError, ReadView};
 
 impl RocksEngine {
+    /// Returns the size of the engine's SST files and blob files.
+    pub(crate) fn data_bytes(&self) -> Result<u64, VerifyError> {
+        Ok(self.live_tables()?.iter().map(|file| file.bytes).sum())
+    }
+
     /// If `stall` is true, makes RocksDB stall writes whenever level 0 has a table. If
     /// it is false, lifts the stall.
     fn stall_writes(&self, cf: Cf, stall: bool) {
@@ -124,7 +129,7 @@ fn write_at_once_declines_instead_of_blocking() {
     assert_eq!(read("b"), None, "nothing is written");
     assert!(engine.write_at_once(&WriteBatch::new()).unwrap());
     engine.stall_writes(Cf::Default, false);
-    let hold = engine.inner_hold();
+    let hold = engine.inner.hold();
     assert!(!written("b"), "a sync or an ingestion would block it");
     drop(hold);
     assert!(written("c"));

@@ -67,7 +67,7 @@ fn ttl_filter_keeps_values_visible_to_an_open_snapshot() {
     assert!(present(&other, Cf::Raw, "za"));
     assert!(present(&engine, Cf::Raw, "za"));
     drop(other);
-    assert_eq!(engine.expiry_clocks().open_snapshots(), 0);
+    assert_eq!(engine.inner.clocks.open_snapshots(), 0);
     // Write another key, because RocksDB recompacts a table only if a higher level has newer data.
     write(&engine, Cf::Raw, "zb", None);
     engine.flush().unwrap();

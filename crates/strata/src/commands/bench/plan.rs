@@ -232,21 +232,20 @@ fn name_for(kind: Kind, index: u64) -> String {
 }
 
 #[cfg(test)]
-impl Plan {
-    /// Creates a plan over dummy regions, for testing how keys are chosen.
-    pub fn of_regions(regions: usize, keys: u64, value_size: u64) -> Self {
-        let info = RegionInfo {
-            region: strata_proto::metapb::Region::default(),
-            leader: None,
-        };
-        let keys = (0..keys).map(|index| name(index).into()).collect();
-        Self::of(vec![info; regions], keys, value_size)
-    }
-}
-
-#[cfg(test)]
 mod tests {
     use super::*;
+
+    impl Plan {
+        /// Creates a plan over dummy regions, for testing how keys are chosen.
+        pub fn of_regions(regions: usize, keys: u64, value_size: u64) -> Self {
+            let info = RegionInfo {
+                region: strata_proto::metapb::Region::default(),
+                leader: None,
+            };
+            let keys = (0..keys).map(|index| name(index).into()).collect();
+            Self::of(vec![info; regions], keys, value_size)
+        }
+    }
 
     #[test]
     fn plan_detects_a_wrong_key_or_value() {
