@@ -1,6 +1,8 @@
 //! Converts the store's metrics to Prometheus format.
 
-use prometheus::proto::{Bucket, Counter, Histogram, LabelPair, Metric, MetricFamily, MetricType};
+use prometheus::proto::{
+    Bucket, Counter, Gauge, Histogram, LabelPair, Metric, MetricFamily, MetricType,
+};
 use strata_raftstore::{HistogramSnapshot, StoreMetrics};
 
 /// Returns all of the store's counters and histograms.
@@ -13,11 +15,23 @@ pub(super) fn families(store: &StoreMetrics) -> Vec<MetricFamily> {
 
 /// Builds a counter without labels.
 pub(super) fn counter(name: &str, help: &str, value: u64) -> MetricFamily {
-    let mut counter = Counter::default();
-    counter.set_value(value as f64);
-    let mut metric = Metric::default();
+    family(name, help, MetricType::COUNTER, vec![counted(value as f64)])
+}
+
+/// Returns a counter's sample, without labels.
+pub(super) fn counted(value: f64) -> Metric {
+    let (mut metric, mut counter) = (Metric::default(), Counter::default());
+    counter.set_value(value);
     metric.set_counter(counter);
-    family(name, help, MetricType::COUNTER, vec![metric])
+    metric
+}
+
+/// Returns a gauge's sample, without labels.
+pub(super) fn gauged(value: f64) -> Metric {
+    let (mut metric, mut gauge) = (Metric::default(), Gauge::default());
+    gauge.set_value(value);
+    metric.set_gauge(gauge);
+    metric
 }
 
 pub(super) fn family(

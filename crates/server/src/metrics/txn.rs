@@ -1,9 +1,9 @@
 //! Converts the transaction service's metrics to Prometheus format.
 
-use prometheus::proto::{Counter, Gauge, Metric, MetricFamily, MetricType};
+use prometheus::proto::{MetricFamily, MetricType};
 use strata_txn::{SafePoints, Timestamp, TxnMetrics, TxnService};
 
-use super::store::{counter, family, label};
+use super::store::{counted, counter, family, gauged, label};
 
 /// Renders the metrics of transactions and garbage collection in Prometheus text format.
 pub(crate) fn render_txn(txn: &TxnService) -> String {
@@ -134,18 +134,8 @@ fn families(metrics: &TxnMetrics, safe: SafePoints, waiters: usize) -> Vec<Metri
     counters.into_iter().chain(others).collect()
 }
 
-fn counted(value: f64) -> Metric {
-    let (mut metric, mut counter) = (Metric::default(), Counter::default());
-    counter.set_value(value);
-    metric.set_counter(counter);
-    metric
-}
-
 fn gauge(name: &str, help: &str, value: f64) -> MetricFamily {
-    let (mut metric, mut gauge) = (Metric::default(), Gauge::default());
-    gauge.set_value(value);
-    metric.set_gauge(gauge);
-    family(name, help, MetricType::GAUGE, vec![metric])
+    family(name, help, MetricType::GAUGE, vec![gauged(value)])
 }
 
 #[cfg(test)]

@@ -1,10 +1,10 @@
 //! Converts the usage of prefixes and keyspaces to Prometheus format. Anyone may read the metrics,
 //! so they identify a scope only by its ID.
 
-use prometheus::proto::{Gauge, Metric, MetricType};
+use prometheus::proto::MetricType;
 use strata_proto::stratapb::{ScopeReport, UsageReport};
 
-use super::store::{family, label};
+use super::store::{family, gauged, label};
 
 type Figure = fn(&ScopeReport) -> Option<u64>;
 
@@ -45,9 +45,7 @@ const GAUGES: [(&str, &str, Figure); 6] = [
 pub(crate) fn render_usage(usage: &UsageReport) -> String {
     let families = GAUGES.into_iter().filter_map(|(name, help, figure)| {
         let metrics = Vec::from_iter(usage.scopes.iter().filter_map(|row| {
-            let (mut gauge, mut metric) = (Gauge::default(), Metric::default());
-            gauge.set_value(figure(row)? as f64);
-            metric.set_gauge(gauge);
+            let mut metric = gauged(figure(row)? as f64);
             metric.set_label(vec![label("scope", &row.id)]);
             Some(metric)
         }));
