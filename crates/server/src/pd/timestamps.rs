@@ -42,7 +42,11 @@ pub(super) fn serve(
 ) -> TsoStream {
     let (term, cluster_id) = (leader.term, control.cluster().client_cluster_id());
     stream(
-        |responses| async move { respond_to_all(&leader, cluster_id, requests, &responses).await },
+        |responses| async move {
+            respond_to_all(&leader, cluster_id, requests, &responses)
+                .await
+                .err()
+        },
         async move { control.wait_for_other_term(Some(term)).await },
         ends_at,
         logger,
@@ -113,29 +117,23 @@ pub(super) fn not_leading() -> Status {
     status(CallError::NotLeader(None))
 }
 
-/// Responds to each request on the stream. Returns `None` when the client ends the stream, or the
-/// error status if something fails.
+/// Responds to each request on the stream, until the client ends the stream or something fails.
 async fn respond_to_all(
     leader: &Leader,
     cluster_id: u64,
     requests: impl Stream<Item = Result<TsoRequest, Status>> + Unpin,
     responses: &ResponseSender,
-) -> Option<Status> {
+) -> Result<(), Status> {
     let mut batches = requests.ready_chunks(REQUESTS_PER_ROUND);
     while let Some(requests) = batches.next().await {
         let mut round = TimestampRound::default();
         for request in requests {
-            let request = match request {
-                Ok(request) => request,
-                Err(status) => return Some(status),
-            };
-            if let Err(status) = check_header(request.header, cluster_id) {
-                return Some(status);
-            }
+            let request = request?;
+            check_header(request.header, cluster_id)?;
             let timestamp = match leader.timestamps(&mut round, request.count).await {
                 Ok(timestamp) => timestamp,
-                Err(OracleError::NotLeading) => return Some(not_leading()),
-                Err(error) => return Some(Status::invalid_argument(error.to_string())),
+                Err(OracleError::NotLeading) => return Err(not_leading()),
+                Err(error) => return Err(Status::invalid_argument(error.to_string())),
             };
             let response = TsoResponse {
                 header: response::header(cluster_id),
@@ -143,9 +141,9 @@ async fn respond_to_all(
                 timestamp: Some(timestamp),
             };
             if responses.send(Ok(response)).await.is_err() {
-                return None;
+                return Ok(());
             }
         }
     }
-    None
+    Ok(())
 }
