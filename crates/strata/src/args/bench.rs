@@ -4,19 +4,13 @@ use super::{Api, units};
 use clap::{Args, Subcommand, ValueEnum};
 use std::path::PathBuf;
 
-#[derive(Debug, Args)]
+#[derive(Debug, Subcommand)]
 #[command(after_help = "Examples:
   strata bench put --clients 64 --seconds 5
   strata bench get
   strata bench batch-put --clients 16 --batch 64
   strata bench put --rate 2000 --clients 256   a fixed rate, latency from the scheduled time
   strata bench noop                            this machine's upper bound")]
-pub struct BenchArgs {
-    #[command(subcommand)]
-    pub command: BenchCommand,
-}
-
-#[derive(Debug, Subcommand)]
 pub enum BenchCommand {
     /// Write random keys, then read back and verify a sample.
     #[command(after_help = "Examples:
@@ -198,7 +192,7 @@ mod tests {
     fn parse(words: &[&str]) -> Result<BenchCommand, clap::Error> {
         let words = [&["strata", "bench"], words].concat();
         match Cli::try_parse_from(words)?.command {
-            Command::Bench(args) => Ok(args.command),
+            Command::Bench(command) => Ok(command),
             other => panic!("{other:?} is not a benchmark"),
         }
     }

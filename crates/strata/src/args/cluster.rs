@@ -1,20 +1,14 @@
 //! Arguments of `strata store`, `strata cluster` and `strata operator`.
 
 use super::replicas;
+use clap::Subcommand;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
-use clap::{Args, Subcommand};
 use strata_proto::stratapb::Version1Use;
 
-#[derive(Debug, Args)]
+#[derive(Debug, Subcommand)]
 #[command(after_help = "Examples:
   strata store list
   strata store show 1 --format json")]
-pub struct StoreArgs {
-    #[command(subcommand)]
-    pub command: StoreCommand,
-}
-
-#[derive(Debug, Subcommand)]
 pub enum StoreCommand {
     /// List all stores.
     #[command(after_help = "Examples:

@@ -25,18 +25,18 @@ use std::path::PathBuf;
 
 pub use access::{AuthCommand, GrantArgs, KeyspaceCommand, UserCommand};
 pub use backup::{BackupCommand, FollowArgs, RestoreArgs, S3Args, ScopeArgs, UndoArgs, backup_id};
-pub use bench::{BenchArgs, BenchCommand, IteratorArgs, LoadArgs, NoopServerArgs, Target};
+pub use bench::{BenchCommand, IteratorArgs, LoadArgs, NoopServerArgs, Target};
 pub use bulk::{CsvColumns, Dialect, ExportArgs, ImportArgs, Rows};
 pub use cert::{CertArgs, CertCommand};
 pub use check::CheckArgs;
-pub use cluster::{ClusterCommand, OperatorCommand, Setting, StoreArgs, StoreCommand};
+pub use cluster::{ClusterCommand, OperatorCommand, Setting, StoreCommand};
 pub use config::ConfigCommand;
 pub use debug::{DebugArgs, DebugCommand, Family, KeysArgs, RaftEngine, RecordsCommand};
 pub use kv::{KvArgs, KvCommand};
 pub use lock::{GuardArgs, LockArgs};
 pub use node::NodeArgs;
 pub use range::{DeleteArgs, DeleteRangeArgs, GetArgs, ListArgs, Listing, Prefix, ScanArgs};
-pub use region::{RegionArgs, RegionCommand};
+pub use region::RegionCommand;
 pub use sim::SimArgs;
 pub use time::Moment;
 pub use txn::{Api, HistoryArgs, TxnArgs, TxnCommand, WatchArgs};
@@ -173,10 +173,11 @@ pub enum Command {
   strata slow --limit 1000 --format json")]
     Slow(SlowArgs),
     /// Inspect and manage regions.
-    Region(RegionArgs),
+    #[command(subcommand)]
+    Region(RegionCommand),
     /// Inspect, drain or remove stores.
-    #[command(alias = "member")]
-    Store(StoreArgs),
+    #[command(subcommand, alias = "member")]
+    Store(StoreCommand),
     /// Check a configuration file, or print the effective settings.
     #[command(subcommand)]
     Config(ConfigCommand),
@@ -212,7 +213,8 @@ pub enum Command {
     /// Return transactional keys to an earlier time.
     Undo(UndoArgs),
     /// Run benchmarks.
-    Bench(BenchArgs),
+    #[command(subcommand)]
+    Bench(BenchCommand),
     /// Check under concurrent load that the cluster is linearizable, or that its transactions are
     /// isolated.
     Check(CheckArgs),

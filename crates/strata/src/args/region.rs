@@ -2,20 +2,14 @@
 
 use std::num::NonZeroU64;
 
-use clap::{Args, Subcommand};
+use clap::Subcommand;
 
-#[derive(Debug, Args)]
+#[derive(Debug, Subcommand)]
 #[command(after_help = "Examples:
   strata region list
   strata region show 2
   strata region split 2 --key m
   strata region transfer-leader 2 --to 3")]
-pub struct RegionArgs {
-    #[command(subcommand)]
-    pub command: RegionCommand,
-}
-
-#[derive(Debug, Subcommand)]
 pub enum RegionCommand {
     /// List all regions in key order, with their size and load.
     ///

@@ -42,8 +42,8 @@ pub fn run(cli: Cli) -> Outcome {
         Command::Status => block_on(status::run(&global)),
         Command::Why(args) => block_on(why::run(&global, &args)),
         Command::Slow(args) => block_on(slow::run(&global, &args)),
-        Command::Region(args) => block_on(region::run(&global, args.command)),
-        Command::Store(args) => block_on(store::run(&global, args.command)),
+        Command::Region(command) => block_on(region::run(&global, command)),
+        Command::Store(command) => block_on(store::run(&global, command)),
         Command::Config(command) => config::run(&global, &command),
         Command::Cluster(command) => block_on(scheduling::cluster(&global, command)),
         Command::Operator(command) => block_on(scheduling::operator(&global, command)),
@@ -55,7 +55,7 @@ pub fn run(cli: Cli) -> Outcome {
         Command::Quota(command) => block_on(access::usage::quota(&global, command)),
         Command::Backup(command) => backup::run(&global, command),
         Command::Undo(args) => backup::undo::run(&global, args),
-        Command::Bench(args) => bench::run(&global, args.command)
+        Command::Bench(command) => bench::run(&global, command)
             .inspect(|()| build_info::warn_if_unoptimized("the load generator")),
         Command::Check(args) => check::run(&global, args),
         Command::Debug(args) => processor::check().and_then(|()| debug::run(&global, args)),
