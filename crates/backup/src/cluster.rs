@@ -162,6 +162,17 @@ impl Cluster {
         Ok(())
     }
 
+    /// Fails with [`Error::NotEmpty`] if any space has data within `scope`.
+    pub(crate) async fn check_empty(&self, scope: Scope<'_>) -> Result<()> {
+        let timestamp = self.txn.timestamp().await?;
+        for space in Space::ALL {
+            if self.has_data((space, scope), timestamp).await? {
+                return Err(Error::NotEmpty(space));
+            }
+        }
+        Ok(())
+    }
+
     /// Returns whether a key space has any key in the given scope. Keys that have expired by
     /// `timestamp` do not count.
     pub(crate) async fn has_data(

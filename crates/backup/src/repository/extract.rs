@@ -91,13 +91,7 @@ impl Repository {
         {
             return Ok(());
         }
-        let now = cluster.txn.timestamp().await?;
-        for space in Space::ALL {
-            if cluster.has_data((space, Scope::of(&part)), now).await? {
-                return Err(Error::NotEmpty(space));
-            }
-        }
-        Ok(())
+        cluster.check_empty(Scope::of(&part)).await
     }
 
     /// Returns an archive of the given time, or else of the latest, to restore through `client`.

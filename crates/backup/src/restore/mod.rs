@@ -47,7 +47,7 @@ use crate::hold::Hold;
 use crate::pace::Pace;
 use crate::repository::Uncertain;
 use crate::space::Scope;
-use crate::{Error, Progress, Result, Selection, Space, Stage};
+use crate::{Error, Progress, Result, Selection, Stage};
 pub use access::Added;
 pub use diff::{Change, Differences};
 use marker::Marker;
@@ -273,7 +273,7 @@ async fn check(
     let is_resumed = marker::find(cluster, id, header).await?.is_some();
     if !is_resumed {
         check_mode(cluster, header).await?;
-        check_empty(cluster, scope).await?;
+        cluster.check_empty(scope).await?;
     }
     access::check_creations(cluster, &keyspaces.before).await?;
     Ok((is_resumed, keyspaces))
@@ -287,14 +287,4 @@ async fn check_mode(cluster: &Cluster, header: &ArchiveHeader) -> Result<()> {
         (Version1Use::Transactional, Version1Use::Raw) => conflict("transactional", "raw"),
         _ => Ok(()),
     }
-}
-
-async fn check_empty(cluster: &Cluster, scope: Scope<'_>) -> Result<()> {
-    let timestamp = cluster.txn.timestamp().await?;
-    for space in Space::ALL {
-        if cluster.has_data((space, scope), timestamp).await? {
-            return Err(Error::NotEmpty(space));
-        }
-    }
-    Ok(())
 }
