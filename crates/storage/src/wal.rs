@@ -68,7 +68,8 @@ pub struct WalDamage {
 /// The outer error means that a file cannot be read, and the inner one reports corruption.
 pub fn check_dir(dir: &Path) -> io::Result<Result<(), WalDamage>> {
     for file in log_files(dir)? {
-        if let Err((offset, cause)) = check_log(&mut File::open(&file)?)? {
+        let opened = File::open(&file)?;
+        if let Err((offset, cause)) = check_log(&opened, opened.metadata()?.len())? {
             return Ok(Err(WalDamage {
                 file,
                 offset,
@@ -103,8 +104,7 @@ pub(crate) fn log_files(dir: &Path) -> io::Result<Vec<PathBuf>> {
 
 type CheckResult = Result<(), (u64, WalError)>;
 
-fn check_log(file: &mut (impl Read + Length)) -> io::Result<CheckResult> {
-    let length = file.length()?;
+fn check_log(mut file: impl Read, length: u64) -> io::Result<CheckResult> {
     let mut block = vec![0; BLOCK_BYTES];
     let mut start = 0;
     while start < length {
@@ -124,7 +124,7 @@ fn check_block(block: &[u8]) -> Result<(), (usize, WalError)> {
     let mut at = 0;
     while block.len() - at >= HEADER_BYTES {
         let header = &block[at..at + HEADER_BYTES];
-        let length = usize::from(u16::from_le_bytes([header[4], header[5]]));
+        let length = payload_length(header);
         let kind = header[6];
         if header.iter().all(|byte| *byte == 0) {
             // An all-zero header ends the block. RocksDB skips the rest of it as well.
@@ -152,7 +152,7 @@ pub(crate) fn intact_bytes(log: &[u8]) -> usize {
     for (start, block) in (0..).step_by(BLOCK_BYTES).zip(log.chunks(BLOCK_BYTES)) {
         let mut at = 0;
         while let Some((header, rest)) = block[at..].split_at_checked(HEADER_BYTES) {
-            let length = usize::from(u16::from_le_bytes([header[4], header[5]]));
+            let length = payload_length(header);
             match rest.get(..length) {
                 Some(payload) if checksum_matches(header, payload) => at += HEADER_BYTES + length,
                 _ => return start + at,
@@ -170,7 +170,7 @@ pub(crate) fn first_corrupt_record(log: &[u8]) -> Option<usize> {
     let last = log.iter().rposition(|byte| *byte != 0)?;
     let at = intact_bytes(log);
     let (header, rest) = log[at..].split_at_checked(HEADER_BYTES)?;
-    let length = usize::from(u16::from_le_bytes([header[4], header[5]]));
+    let length = payload_length(header);
     let mut other_payloads = (0..u16::BITS).filter_map(|bit| rest.get(..length ^ (1 << bit)));
     let is_complete = at + HEADER_BYTES + length <= last + 1;
     (is_complete || other_payloads.any(|payload| checksum_matches(header, payload))).then_some(at)
@@ -188,6 +188,11 @@ pub(crate) fn whole_record(payload: &[u8]) -> Vec<u8> {
     [&checksum(WHOLE, payload)[..], &length, &[WHOLE], payload].concat()
 }
 
+/// Returns the length of the payload that follows a record's header.
+fn payload_length(header: &[u8]) -> usize {
+    usize::from(u16::from_le_bytes([header[4], header[5]]))
+}
+
 fn checksum(kind: u8, payload: &[u8]) -> [u8; 4] {
     masked_checksum(&[&[kind], payload])
 }
@@ -203,28 +208,10 @@ pub(crate) fn masked_checksum(parts: &[&[u8]]) -> [u8; 4] {
     masked.to_le_bytes()
 }
 
-/// Provides the length of an open file. It is a trait so that tests can scan in-memory bytes.
-trait Length {
-    fn length(&self) -> io::Result<u64>;
-}
-
-impl Length for File {
-    fn length(&self) -> io::Result<u64> {
-        Ok(self.metadata()?.len())
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use proptest::prelude::*;
-    use std::io::Cursor;
-
-    impl Length for Cursor<Vec<u8>> {
-        fn length(&self) -> io::Result<u64> {
-            Ok(self.get_ref().len() as u64)
-        }
-    }
 
     fn record(kind: u8, payload: &[u8]) -> Vec<u8> {
         let mut digest = CRC32C.digest();
@@ -252,7 +239,7 @@ mod tests {
     }
 
     fn check(log: Vec<u8>) -> CheckResult {
-        check_log(&mut Cursor::new(log)).unwrap()
+        check_log(&log[..], log.len() as u64).unwrap()
     }
 
     #[test]
