@@ -41,16 +41,11 @@ impl Inner {
 
     fn reaches(&self, level0_files: u64) -> bool {
         let all = self.kind.column_families().iter();
-        all.filter(|cf| !self.is_uncompacted(**cf))
-            .filter_map(|cf| self.families.get(*cf))
-            .any(|family| {
-                let property = |name: &str| {
-                    let found = self.db.property_int_value_cf(family, name);
-                    found.ok().flatten().unwrap_or(0)
-                };
-                property("rocksdb.num-files-at-level0") >= level0_files
-                    || property("rocksdb.estimate-pending-compaction-bytes") >= PENDING_BYTES.end
-            })
+        all.filter(|cf| !self.is_uncompacted(**cf)).any(|cf| {
+            let property = |name| self.property(*cf, name);
+            property("rocksdb.num-files-at-level0") >= level0_files
+                || property("rocksdb.estimate-pending-compaction-bytes") >= PENDING_BYTES.end
+        })
     }
 
     /// Implements [`Engine::pressure`](crate::Engine::pressure).
@@ -65,11 +60,8 @@ impl Inner {
             written: self.detector.written.totals(),
             ..EnginePressure::default()
         };
-        for family in self.families.existing() {
-            let cf_property = |name: &str| {
-                let found = self.db.property_int_value_cf(family, name);
-                found.ok().flatten().unwrap_or(0)
-            };
+        for &cf in self.kind.column_families() {
+            let cf_property = |name| self.property(cf, name);
             let pending_bytes = cf_property("rocksdb.estimate-pending-compaction-bytes");
             pressure.memtable_bytes += cf_property("rocksdb.cur-size-all-mem-tables");
             pressure.pending_bytes += pending_bytes;

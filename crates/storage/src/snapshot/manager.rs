@@ -31,6 +31,7 @@ use super::reference::SnapshotRef;
 use super::scan;
 
 /// Manages a node's snapshot files. Clones are handles to the same manager.
+#[derive(Clone)]
 pub struct SnapshotManager<F: FileStore> {
     shared: Arc<Shared<F>>,
 }
@@ -519,14 +520,6 @@ impl<F: FileStore> Drop for PartialGuard<F> {
             // This guard's snapshot is complete and no longer in `partial`. If the region has an
             // entry, it belongs to a later snapshot and must stay unchanged.
             _ => {}
-        }
-    }
-}
-
-impl<F: FileStore> Clone for SnapshotManager<F> {
-    fn clone(&self) -> Self {
-        Self {
-            shared: self.shared.clone(),
         }
     }
 }
