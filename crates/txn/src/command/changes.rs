@@ -17,7 +17,7 @@ use strata_raftstore::{FEED_FAMILIES, Journal, JournalItem, RegionVersion};
 use strata_storage::{Direction, keys, raw_value};
 
 use crate::error::{Error, Result};
-use crate::mvcc::{Api, Reader, Span, Write, WriteKind, split_timestamp};
+use crate::mvcc::{Api, Reader, Span, Write, WriteKind, split_timestamp, user_key};
 use crate::timestamp::Timestamp;
 
 /// A page ends with the change that reaches this size.
@@ -389,7 +389,7 @@ impl<'a> Builder<'a> {
         if let Some(api) = Api::ALL.get(space) {
             let Some(stored) = stored else { return Ok(()) };
             let (prefix, commit_ts) = split_timestamp(engine_key)?;
-            (change.key, change.commit_ts) = (self.reader.user_key(prefix)?, commit_ts.0);
+            (change.key, change.commit_ts) = (user_key(prefix)?, commit_ts.0);
             let write = Write::decode(&stored)
                 .ok_or_else(|| Error::corrupt("write record", &change.key))?;
             if !write.is_change() {
@@ -402,7 +402,7 @@ impl<'a> Builder<'a> {
         } else {
             change.key = match change.space() {
                 FeedSpace::RawV1 => Bytes::copy_from_slice(&engine_key[1..]),
-                _ => self.reader.user_key(engine_key)?,
+                _ => user_key(engine_key)?,
             };
             if let Some(stored) = stored {
                 let raw = raw_value::decode_bytes(&stored)

@@ -15,7 +15,7 @@ use strata_storage::Direction;
 use strata_storage::keys::mvcc_key;
 
 use crate::error::Result;
-use crate::mvcc::{Batch, Reader, Write, WriteKind};
+use crate::mvcc::{Batch, Reader, Write, WriteKind, user_key};
 use crate::timestamp::Timestamp;
 
 /// Maximum number of records that one slice of a GC pass reads.
@@ -64,7 +64,7 @@ pub(crate) fn collect(
             records += 1;
             if prefix != pass.prefix {
                 prefix.clone_into(&mut pass.prefix);
-                (pass.key, pass.visible, newer) = (reader.user_key(prefix)?, None, 0);
+                (pass.key, pass.visible, newer) = (user_key(prefix)?, None, 0);
             }
             let skips_key = if ts > safe_point {
                 pass.oldest_kept = Some(pass.oldest_kept.map_or(ts, |oldest| oldest.min(ts)));

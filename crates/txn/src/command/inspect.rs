@@ -7,7 +7,7 @@ use strata_proto::kvrpcpb::{MvccInfo, MvccLock, MvccValue, MvccWrite, Op};
 use strata_storage::Direction;
 
 use crate::error::Result;
-use crate::mvcc::{Reader, Write, WriteKind};
+use crate::mvcc::{Reader, Write, WriteKind, user_key};
 use crate::timestamp::Timestamp;
 
 /// Maximum number of write records in a response. The newest are returned.
@@ -91,7 +91,7 @@ pub(crate) fn find_key(reader: &Reader<'_>, start_ts: Timestamp) -> Result<Optio
             if Write::decode(stored).is_none_or(|write| write.start_ts != start_ts) {
                 return Ok(Continue(()));
             }
-            found = Some(reader.user_key(prefix)?);
+            found = Some(user_key(prefix)?);
             Ok(Break(()))
         })?;
     }

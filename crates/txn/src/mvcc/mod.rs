@@ -17,7 +17,7 @@ mod write;
 
 pub(crate) use batch::Batch;
 pub(crate) use lock::{Lock, ReadAt, Visibility, is_expired};
-pub(crate) use reader::{History, Reader, Span, TxnStatus, split_timestamp};
+pub(crate) use reader::{History, Reader, Span, TxnStatus, split_timestamp, user_key};
 pub(crate) use scanner::scan_versions;
 pub(crate) use write::{Write, WriteKind};
 pub use write::{leaves_value, long_value_ts};

@@ -428,11 +428,6 @@ impl<'a> Reader<'a> {
         )?;
         outcome
     }
-
-    /// Decodes the client's key from `engine_key`, which must not include a timestamp.
-    pub(crate) fn user_key(&self, engine_key: &[u8]) -> Result<Bytes> {
-        user_key(engine_key)
-    }
 }
 
 pub(crate) fn split_timestamp(engine_key: &[u8]) -> Result<(&[u8], Timestamp)> {
@@ -441,7 +436,8 @@ pub(crate) fn split_timestamp(engine_key: &[u8]) -> Result<(&[u8], Timestamp)> {
     Ok((prefix, Timestamp(!u64::from_be_bytes(*inverted))))
 }
 
-fn user_key(engine_key: &[u8]) -> Result<Bytes> {
+/// Decodes the client's key from `engine_key`, which must not include a timestamp.
+pub(crate) fn user_key(engine_key: &[u8]) -> Result<Bytes> {
     let encoded = keys::parse_data_key(engine_key).unwrap_or_default();
     match memcomparable::decode_exact(encoded) {
         Some(key) => Ok(key.into()),

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use strata_storage::Direction;
 use strata_storage::keys::mvcc_key;
 
-use super::{Reader, Span, Write, WriteKind};
+use super::{Reader, Span, Write, WriteKind, user_key};
 use crate::error::{Error, Result};
 use crate::timestamp::Timestamp;
 
@@ -44,7 +44,7 @@ pub(crate) fn scan_versions(
 ) -> Result<()> {
     let mut finish = |prefix: &[u8], found: Option<(Timestamp, Write)>| match found {
         Some((commit_ts, write)) if write.kind == WriteKind::Put => {
-            visit(reader.user_key(prefix)?, commit_ts, write)
+            visit(user_key(prefix)?, commit_ts, write)
         }
         _ => Ok(Continue(())),
     };
@@ -68,7 +68,7 @@ pub(crate) fn scan_versions(
             }
             if commit_ts <= ts && !is_decided(&current) {
                 let Some(write) = Write::decode(stored) else {
-                    return Err(Error::corrupt("write record", &reader.user_key(prefix)?));
+                    return Err(Error::corrupt("write record", &user_key(prefix)?));
                 };
                 if write.is_change() {
                     current.found = Some((commit_ts, write));
@@ -84,7 +84,7 @@ pub(crate) fn scan_versions(
         if flow.is_break() || current.steps <= STEPS_MAX {
             return finish(&current.prefix, current.found.take()).map(drop);
         }
-        let key = reader.user_key(&current.prefix)?;
+        let key = user_key(&current.prefix)?;
         if !is_decided(&current) {
             current.found = reader.last_change(&key, ts)?;
         }
@@ -123,7 +123,7 @@ fn seek_versions(
             };
             keys = left;
         }
-        let key = reader.user_key(prefix)?;
+        let key = user_key(prefix)?;
         if commit_ts > ts {
             return Ok(Some(mvcc_key(&key, Some(ts.0))));
         }

@@ -42,7 +42,7 @@ pub fn leaves_value(record: &[u8]) -> Option<bool> {
 #[must_use]
 pub fn long_value_ts(record: &[u8]) -> Option<Timestamp> {
     let write = Write::decode(record)?;
-    (write.kind == WriteKind::Put && write.short_value.is_none()).then_some(write.start_ts)
+    write.has_long_value().then_some(write.start_ts)
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
