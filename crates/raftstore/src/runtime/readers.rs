@@ -13,13 +13,13 @@ use strata_storage::{Cf, Engine, Engines, LogFetch};
 
 use super::inbox::{Inbox, request_clock_entry};
 use super::pool::{Pool, PoolOptions};
-use super::threads::stop_process;
+use super::threads::{send_event, stop_process};
 use super::{ReadJob, clock};
 use crate::apply::prefetch::{PREFETCH_KEYS_MAX, keys_to_read};
 use crate::error::Error;
 use crate::gate::{ReadOutcome, serve_task};
 use crate::message::apply::ApplyTask;
-use crate::message::shard::{ShardEvent, shard_of};
+use crate::message::shard::ShardEvent;
 use crate::request::pending::{ReadBody, ReadClass, ReadTask};
 
 /// Maximum number of reads of one class that wait for a thread.
@@ -99,7 +99,7 @@ impl<E: Engine> Readers<E> {
         };
         let fetch = move |fetch: LogFetch| {
             let event = ShardEvent::LogFetched(Box::new(fetch.run(&raft)));
-            shards[shard_of(fetch.region_id, shards.len())].event(event);
+            send_event(&shards, fetch.region_id, event);
         };
         let prefetches = options("read-apply", PREFETCH_THREADS, PREFETCH_KEYS_MAX);
         Ok(Readers {

@@ -21,9 +21,9 @@ use strata_storage::{Engine, Error};
 
 use super::clock::{self, Clock};
 use super::inbox::Inbox;
-use super::threads::stop_process;
+use super::threads::{send_event, stop_process};
 use crate::local_regions::LocalRegionsCell;
-use crate::message::shard::{ShardEvent, shard_of};
+use crate::message::shard::ShardEvent;
 use crate::metrics::StoreMetrics;
 use crate::store::expiry::ClockPublisher;
 use crate::store::resize::ResizeSearch;
@@ -79,16 +79,22 @@ impl<E: Engine> ReclaimThread<E> {
             .kv
             .find_garbage(self.clock.now().wall_ms, &mut proceed)?;
         for region_id in publisher.publish(&self.kv, self.local_regions.load(), &expired)? {
-            let shard = shard_of(region_id, self.inboxes.len());
-            self.inboxes[shard].event(ShardEvent::AdvanceClock { region_id });
+            send_event(
+                &self.inboxes,
+                region_id,
+                ShardEvent::AdvanceClock { region_id },
+            );
         }
         let compactions = self
             .kv
             .compact_garbage(&mut self.proceed_for(COMPACTION_TIME))?;
         self.metrics.reclaim_compactions_total.add(compactions);
         for region_id in search.round(&self.kv, &self.local_regions.load(), self.small_bytes)? {
-            let shard = shard_of(region_id, self.inboxes.len());
-            self.inboxes[shard].event(ShardEvent::Compacted { region_id });
+            send_event(
+                &self.inboxes,
+                region_id,
+                ShardEvent::Compacted { region_id },
+            );
         }
         Ok(())
     }

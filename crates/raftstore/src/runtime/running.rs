@@ -23,7 +23,7 @@ use super::readers::Readers;
 use super::reclaim::ReclaimThread;
 use super::region_jobs::{SnapshotPace, run_region_worker};
 use super::shard_task::{ApplyLane, ShardTask};
-use super::threads::{PanicGuard, stop_process};
+use super::threads::{PanicGuard, send_event, stop_process};
 use super::{Dependencies, ReadJob, RegionState, StartError, StoreApi, Transport};
 use crate::apply::ApplyShard;
 use crate::error::Error;
@@ -460,21 +460,27 @@ impl<E: SnapshotEngine> StoreApi for Running<E> {
     }
 
     fn report_snapshot(&self, region_id: u64, to_peer_id: u64, ok: bool) {
-        let shard = shard_of(region_id, self.inboxes.len());
-        self.inboxes[shard].event(ShardEvent::SnapshotSent {
+        send_event(
+            &self.inboxes,
             region_id,
-            to_peer_id,
-            ok,
-        });
+            ShardEvent::SnapshotSent {
+                region_id,
+                to_peer_id,
+                ok,
+            },
+        );
     }
 
     fn report_snapshot_progress(&self, region_id: u64, to_peer_id: u64, held_bytes: Option<u64>) {
-        let shard = shard_of(region_id, self.inboxes.len());
-        self.inboxes[shard].event(ShardEvent::SnapshotProgress {
+        send_event(
+            &self.inboxes,
             region_id,
-            to_peer_id,
-            held_bytes,
-        });
+            ShardEvent::SnapshotProgress {
+                region_id,
+                to_peer_id,
+                held_bytes,
+            },
+        );
     }
 
     fn check_snapshot(
@@ -515,8 +521,7 @@ impl<E: SnapshotEngine> StoreApi for Running<E> {
     }
 
     fn wake(&self, region: strata_proto::metapb::Region) {
-        let shard = shard_of(region.id, self.inboxes.len());
-        self.inboxes[shard].event(ShardEvent::Wake(Box::new(region)));
+        send_event(&self.inboxes, region.id, ShardEvent::Wake(Box::new(region)));
     }
 
     fn set_shortages(&self, shortages: Shortages) {

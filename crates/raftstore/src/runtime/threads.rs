@@ -41,6 +41,10 @@ impl Drop for PanicGuard {
 
 /// Sends a worker's response to the region's shard.
 pub(super) fn send_job_response(inboxes: &[Inbox], done: JobDone) {
-    let shard = shard_of(done.region_id(), inboxes.len());
-    inboxes[shard].event(ShardEvent::JobDone(done));
+    send_event(inboxes, done.region_id(), ShardEvent::JobDone(done));
+}
+
+/// Sends an event to the shard of a region.
+pub(super) fn send_event(inboxes: &[Inbox], region_id: u64, event: ShardEvent) {
+    inboxes[shard_of(region_id, inboxes.len())].event(event);
 }
