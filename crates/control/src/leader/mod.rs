@@ -57,7 +57,15 @@ pub use split::SPLIT_KEYS_MAX;
 /// Timeout for the first read of the replicated state in a term.
 const LOAD_TIME: Duration = Duration::from_secs(2);
 /// Timeout for one write of the scheduler's state.
-const WRITE_TIME: Duration = Duration::from_secs(2);
+///
+/// While one node is down, region 1's majority may include a disk that takes seconds for each sync.
+/// If every write timed out before it was committed, the leader would repeat the same one forever,
+/// and the missing node could not be replaced. A long timeout delays no failover, because a write
+/// also fails soon after its leader has stepped down.
+const WRITE_TIME: Duration = Duration::from_secs(10);
+/// Timeout for raising the mark below which timestamps are allocated. Clients wait for it, and a
+/// mark that takes longer has usually been overtaken by the clock.
+const RESERVE_TIME: Duration = Duration::from_secs(2);
 
 /// The scheduler's leader for one term of region 1.
 pub struct Leader {
@@ -209,7 +217,9 @@ impl Leader {
             let Some(_turn) = this.reserving.try_lock() else {
                 return;
             };
-            let written = this.execute(command, this.context.now() + WRITE_TIME).await;
+            let written = this
+                .execute(command, this.context.now() + RESERVE_TIME)
+                .await;
             let (response, term) = (
                 written.ok().map(RegionResponse::SystemWritten),
                 this.context.system_term(),
@@ -259,7 +269,7 @@ impl Leader {
                     continue;
                 }
                 TimestampStep::Call(RequestBody::SystemWrite(command)) => {
-                    let written = self.execute(command, context.now() + WRITE_TIME).await;
+                    let written = self.execute(command, context.now() + RESERVE_TIME).await;
                     written.map(RegionResponse::SystemWritten)
                 }
                 TimestampStep::Call(read) => {
