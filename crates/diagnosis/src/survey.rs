@@ -148,12 +148,8 @@ impl Diagnosis {
         let own = Vec::from_iter(other.findings().iter().filter(|one| is_about(one)).cloned());
         let explains =
             (own.iter()).any(|one| has_kind(one, Kind::CutOff) || has_kind(one, Kind::DataDamaged));
-        // A node that is cut off cannot confirm members that have joined since, and refuses them.
-        // They then report it as refused instead of silent, but the real cause is in its own
-        // report.
-        let is_missed = |one| is_silent(one) || explains && has_kind(one, Kind::NodeRefused);
         let is_unheard = self.finds(id, &[Condition::Unknown])
-            || self.findings().iter().any(is_missed) && !self.finds(id, &[Condition::Unreachable]);
+            || self.findings().iter().any(is_silent) && !self.finds(id, &[Condition::Unreachable]);
         if !is_unheard {
             return;
         }

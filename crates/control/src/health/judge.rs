@@ -252,6 +252,11 @@ impl State {
                         "node {id} is not running: the node at {address} has the bootstrap flags of another cluster"
                     )
                 }
+                Some(Refusal::Unconfirmed) => {
+                    format!(
+                        "node {id} at {address} is running, but reaches no member that it knows ({error})"
+                    )
+                }
                 Some(_) => format!("node {id} at {address} is running, but is refused ({error})"),
             },
         }

@@ -13,6 +13,7 @@ pub(super) const OUTDATED_MARKER: &str = " supports only cluster level";
 pub(super) const FLAGS_MARKER: &str = "check --cluster-token and --initial-cluster";
 pub(super) const FORMED_MARKER: &str = ", which has bootstrapped";
 pub(super) const MISADDRESSED_MARKER: &str = "; check --initial-cluster";
+pub(super) const UNCONFIRMED_MARKER: &str = "no member confirms store";
 pub(super) const TIMEOUT_MARKER: &str = "has an election timeout of";
 
 /// Why two running nodes do not connect.
@@ -31,6 +32,8 @@ pub enum Refusal {
     OtherFlags,
     /// The two nodes have different election timeouts.
     OtherTimeout,
+    /// The refusing node does not know the other's store, and reaches no member that does.
+    Unconfirmed,
     /// The handshake was refused for any other reason, for example because one node belongs to a
     /// copy of the cluster.
     Other,
@@ -60,6 +63,7 @@ impl Refusal {
             .or(subject(MISADDRESSED_MARKER).map(Refusal::OtherStore))
             .or(contains(FLAGS_MARKER, Refusal::OtherFlags))
             .or(contains(TIMEOUT_MARKER, Refusal::OtherTimeout))
+            .or(contains(UNCONFIRMED_MARKER, Refusal::Unconfirmed))
             .unwrap_or(Refusal::Other)
     }
 
@@ -110,6 +114,10 @@ mod tests {
             (
                 "store 2 at a:1 belongs to another cluster: the store lists conflict",
                 Refusal::Other,
+            ),
+            (
+                "no member confirms store 5 at a:1, which may have joined a copy of the cluster",
+                Refusal::Unconfirmed,
             ),
             ("x lost its data directory", Refusal::Other),
             ("", Refusal::Other),

@@ -49,7 +49,7 @@ use strata_raftstore::WITNESS_LEVEL;
 
 use super::clones::{boot_of, clone_refusal, is_from};
 use super::decisions::{Standing, check_same_cluster, listed, merge_decisions, standing};
-use super::refusal::{LOST_MARKER, OUTDATED_MARKER, REMOVED_MARKER};
+use super::refusal::{LOST_MARKER, OUTDATED_MARKER, REMOVED_MARKER, UNCONFIRMED_MARKER};
 use super::witness::{Runs, continues, is_accused, is_served_process};
 
 /// What a process presents, on either side of a handshake.
@@ -152,7 +152,7 @@ pub(super) fn judge(own: &Knowledge, peer: &HandshakePeer) -> HandshakeVerdict {
     {
         let join = own.missing_join.as_deref().unwrap_or(address);
         let reason = format!(
-            "no member confirms store {id} at {address}, which may have joined a copy of the cluster (if it is a member, restart store {own_id} with --join {join})"
+            "{UNCONFIRMED_MARKER} {id} at {address}, which may have joined a copy of the cluster (if it is a member, restart store {own_id} with --join {join})"
         );
         return Err((Case::Stranger, reason));
     }

@@ -140,7 +140,9 @@ impl Advisor<'_> {
             _ => false,
         };
         let kind = match refusal {
-            None | Some(Refusal::OtherStore(_) | Refusal::OtherFlags) => Kind::NodeSilent,
+            None | Some(Refusal::OtherStore(_) | Refusal::OtherFlags | Refusal::Unconfirmed) => {
+                Kind::NodeSilent
+            }
             Some(_) => Kind::NodeRefused,
         };
         let cause = match successor {
@@ -167,6 +169,14 @@ impl Advisor<'_> {
         }
         if kind == Kind::NodeRefused {
             return mismatched(found, refusal);
+        }
+        // A node that was cut off while this store joined has never heard of it, and refuses it.
+        // Neither node is misconfigured. The refusal ends once that node reaches an older member.
+        if refusal == Some(Refusal::Unconfirmed) {
+            let help = format!(
+                "check the network between node {id} and the other nodes; if it works, follow the advice in the refusal"
+            );
+            return found.advise(Remedy::new(RemedyKind::RepairNetwork, Some(id)), help);
         }
         let (start, retire) = (start(node), self.retire(id, None));
         if is_needed {
