@@ -253,6 +253,10 @@ impl Cluster {
     }
 
     fn restart_node(&mut self, id: u64) {
+        // A node whose join was interrupted has no store yet. The simulator already repeats its join.
+        if !self.stores.contains_key(&id) {
+            return;
+        }
         self.stop_node(id);
         // A node that was started with `--join` and `--id` exits at once if its disk is not mounted. Its
         // operator reads that, and mounts the disk.

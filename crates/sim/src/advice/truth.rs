@@ -29,7 +29,9 @@ const PROBES_MAX: usize = 3;
 
 impl Cluster {
     pub(super) fn is_running(&self, id: u64) -> bool {
-        self.store(id).is_up() && self.store(id).paused_until <= self.now()
+        // The scheduler lists a joining store before the simulator has created it.
+        let store = self.stores.get(&id);
+        store.is_some_and(|store| store.is_up() && store.paused_until <= self.now())
     }
 
     /// Returns whether a store runs with another token or election timeout than it should.

@@ -71,6 +71,7 @@ repairs! {
     stopped_node_is_started_before_the_lost_one_is_replaced: LostMachine Stopped => Start Replace;
     unmounted_disk_is_mounted_if_the_majority_needs_it: LostDisk Unmounted => RestoreDirectory Replace;
     full_store_moves_although_another_waits_for_its_rebuild: Reverted FullSmallDisk => AddNode Drain;
+    lost_machine_is_replaced_although_the_majority_is_slow: LostMachine SlowSyncs => Replace RepairDisk;
     node_without_its_disk_and_token_is_replaced: LostDiskAndToken => Replace;
     new_nodes_do_not_outvote_the_one_with_data: LostDiskAndToken LostDiskAndToken => Salvage;
     two_lost_disks_need_a_salvage: LostDisk LostDisk => Salvage;
@@ -96,9 +97,11 @@ fn sample(half: u64) {
 /// * 20159: an outdated replica behind a cut link made a region seem leaderless.
 /// * 21630: a lost store's drain and a full disk were each told to wait for the other.
 /// * 21805: a node with a wrong election timeout hid the addresses of the nodes that knew better.
+/// * 30362 and 30846: a slow disk in the scheduler's majority kept a join and a drain from finishing.
+/// * 31391: a node that was cut off refused a new member, and was itself reported as refused.
 #[test]
 fn advice_heals_the_seeds_that_have_found_faults() {
-    for seed in [20159, 21630, 21805] {
+    for seed in [20159, 21630, 21805, 30362, 30846, 31391] {
         if let Err(failure) = Plan::draw_advice(seed).run() {
             panic!("seed {seed}: {failure}");
         }
