@@ -26,6 +26,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::join;
 use strata_proto::refusal::{CHANGES_LOST, NEEDS_LEVEL};
 use strata_proto::stratapb::{ChangesRequest, ErasureList};
 pub use strata_proto::stratapb::{
@@ -179,11 +180,21 @@ impl Feed {
     /// # Errors
     /// The sink failed, or see [`FeedError`].
     pub async fn round<S: Sink>(&mut self, sink: &mut S) -> Result<Round, S::Error> {
+        self.round_then(sink, async {}).await
+    }
+
+    /// Like [`Self::round`], but runs `after_reads` once the regions have been read, while the
+    /// erasures are being listed. Only a round that finds erasures reads regions after that.
+    pub(super) async fn round_then<S: Sink>(
+        &mut self,
+        sink: &mut S,
+        after_reads: impl Future<Output = ()>,
+    ) -> Result<Round, S::Error> {
         let mut round = Round {
             position: self.position.clone(),
             ..Round::default()
         };
-        match self.read(&mut round, sink).await {
+        match self.read(&mut round, sink, after_reads).await {
             Ok(()) => round.is_complete = true,
             Err(Stop::Feed(FeedError::Txn(TxnError::Unavailable(why)))) => {
                 round.blocker = Some(Blocker::Unavailable(why));
@@ -225,6 +236,7 @@ impl Feed {
         &mut self,
         round: &mut Round,
         sink: &mut S,
+        after_reads: impl Future<Output = ()>,
     ) -> Result<(), Stop<S::Error>> {
         if !self.position.is_started {
             // Refuse an old cluster or timestamp before the first scan.
@@ -247,7 +259,7 @@ impl Feed {
         let resolved_ts = Reading::new(self, round, request.clone(), quiet)
             .run(sink)
             .await?;
-        let list = self.new_erasures().await?;
+        let list = join(self.new_erasures(), after_reads).await.0?;
         round.erasures = list.erasures;
         for space in [FeedSpace::TxnV1, FeedSpace::TxnV2] {
             let erased = union(

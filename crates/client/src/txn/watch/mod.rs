@@ -343,9 +343,18 @@ impl Watcher {
             )
         });
         let was_deleted = self.continuity.is_deleted;
-        let round = feed.round(&mut self.buffer).await;
+        // Each event waits for two calls to the scheduler: the list of erasures, and the check that
+        // the reads came from this cluster's history. They run together to save a round trip. A
+        // round that finds erasures reads again, and must then be checked again.
+        let mut checked = None;
+        let check = async { checked = Some(self.continuity.check(&self.client, true).await) };
+        let round = feed.round_then(&mut self.buffer, check).await;
         let is_complete = round.as_ref().is_ok_and(|round| round.is_complete);
-        let mut round = match self.continuity.check(&self.client, is_complete).await {
+        let checked = match (checked, &round) {
+            (Some(checked), Ok(round)) if is_complete && round.erasures.is_empty() => checked,
+            _ => self.continuity.check(&self.client, is_complete).await,
+        };
+        let mut round = match checked {
             // Without the check, the round counts for nothing.
             Err(TxnError::Unavailable(reason)) if is_complete => {
                 return Ok(self.stall(Some(Blocker::Unavailable(reason))));
