@@ -4,3 +4,4 @@
 mod clock;
 mod lying;
 mod scripted;
+mod spawnable;
