@@ -13,4 +13,5 @@ mod lock_command;
 mod slow;
 mod txn_cli;
 mod txn_operator;
+mod up_terminal;
 mod watch;

@@ -284,6 +284,7 @@ pub struct WhyArgs {
   strata up --regions 100 --port 12379
   strata up --tls                             enable TLS and generate client certificates
 
+At a terminal, Enter restarts a node that has exited.
 Ctrl-C stops the cluster. Run the same command with the same directory to restart it.
 To join it with `strata node --join`, pass the token in its cluster.json as --cluster-token.")]
 pub struct UpArgs {

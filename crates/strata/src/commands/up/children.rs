@@ -11,6 +11,7 @@ use nix::unistd::Pid;
 use std::ffi::OsStr;
 use std::fs::OpenOptions;
 use std::io::{Read, Seek, SeekFrom};
+use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
@@ -35,13 +36,26 @@ pub struct Node {
     pub id: u64,
     /// The address that the node listens on.
     pub address: String,
-    /// The process ID.
-    pub pid: u32,
     log: PathBuf,
-    /// The shell command that starts the node again.
-    restart: String,
+    /// The command that has started the node, and can start it again.
+    command: Command,
     process: Child,
     ended: bool,
+}
+
+impl Node {
+    /// Returns the process ID.
+    pub fn pid(&self) -> u32 {
+        self.process.id()
+    }
+
+    fn restart(&mut self) -> std::io::Result<()> {
+        // The user may have restarted the node by hand, and a second process would only fail.
+        TcpListener::bind(&self.address)?;
+        self.process = self.command.spawn()?;
+        self.ended = false;
+        Ok(())
+    }
 }
 
 /// All node processes.
@@ -102,12 +116,22 @@ impl Children {
                 crate::output::note(&format!(
                     "node {} (pid {}) exited: {}; its log is {}",
                     node.id,
-                    node.pid,
+                    node.pid(),
                     reason(status, &node.log),
                     node.log.display()
                 ));
-                crate::output::note(&format!("restart it with: {}", node.restart));
+                crate::output::note(&format!("restart it with: {}", shell_line(&node.command)));
             }
+        }
+    }
+
+    /// Starts the nodes that have exited again, and prints a line on stderr for each.
+    pub fn restart_ended(&mut self) {
+        for node in self.nodes.iter_mut().filter(|node| node.ended) {
+            crate::output::note(&match node.restart() {
+                Ok(()) => format!("node {} restarted: pid {}", node.id, node.pid()),
+                Err(error) => format!("node {} was not restarted: {error}", node.id),
+            });
         }
     }
 
@@ -152,7 +176,7 @@ impl Children {
     fn signal(&self, signal: Signal) {
         for node in self.nodes.iter().filter(|node| !node.ended) {
             // The process ID cannot have been reused, because the child has not been reaped yet.
-            let _ = kill(Pid::from_raw(node.pid as i32), signal);
+            let _ = kill(Pid::from_raw(node.pid() as i32), signal);
         }
     }
 }
@@ -243,9 +267,8 @@ fn start_node(
     Ok(Node {
         id,
         address: address.to_string(),
-        pid: process.id(),
         log,
-        restart: shell_line(&command),
+        command,
         process,
         ended: false,
     })

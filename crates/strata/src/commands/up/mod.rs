@@ -4,12 +4,13 @@
 //! read cluster.json -> check ports -> create directory -> spawn nodes -> wait until ready
 //! on Ctrl-C or SIGTERM: send SIGTERM to the nodes, then SIGKILL after 8 s
 //! ```
-//! A node that dies is reported but not restarted, so that users can watch the others take over.
-//! When no node is left, `up` exits with an error.
+//! A node that dies is reported, and stays down so that users can watch the others take over. At a
+//! terminal, Enter restarts it. When no node is left, `up` exits with an error.
 
 mod certificates;
 mod children;
 mod data_dir;
+mod keyboard;
 mod ready;
 
 use crate::args::{Global, UpArgs};
@@ -30,6 +31,7 @@ use tokio::signal::unix::{SignalKind, signal};
 const STOP_GRACE: Duration = Duration::from_secs(8);
 /// Maximum number of requests to enable the HTTP API, while a node does not confirm it.
 const ENABLE_ATTEMPTS_MAX: usize = 5;
+const RESTART_PROMPT: &str = "press Enter to restart each node that has exited";
 
 /// Starts the cluster and runs until it is stopped.
 pub fn run(global: &Global, args: UpArgs) -> Outcome {
@@ -74,7 +76,9 @@ pub fn run(global: &Global, args: UpArgs) -> Outcome {
     for child in children.all() {
         print_line(&format!(
             "node {} {} pid {}",
-            child.id, child.address, child.pid
+            child.id,
+            child.address,
+            child.pid()
         ));
     }
     super::block_on(watch(global, dir, children, addresses, secured, started))
@@ -126,6 +130,8 @@ async fn watch(
                 "all nodes have exited: see the lines above and the logs next to their data directories",
             ));
         }
+        let offers_restart =
+            children.running() < children.all().len() && crate::confirm::is_interactive();
         tokio::select! {
             recorded = &mut ready, if !is_ready => {
                 recorded?;
@@ -138,6 +144,7 @@ async fn watch(
             () = stop.wait() => break,
             // One SIGCHLD may cover several children, so check all of them.
             _ = ended.recv() => children.report_ended(),
+            () = keyboard::wait_for_enter(RESTART_PROMPT), if offers_restart => children.restart_ended(),
         }
     }
     children.stop(STOP_GRACE).await?;
