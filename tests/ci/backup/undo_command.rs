@@ -10,7 +10,7 @@ use strata_proto::pdpb::{GetGcStateRequest, RequestHeader};
 use strata_tests::eventually_sync;
 
 use super::*;
-use crate::cli::first_use::on_terminal;
+use crate::cli::first_use::{on_terminal, shown_on_terminal};
 
 pub(super) async fn wait_for_marker(cluster: &Cluster) {
     eventually_sync("the marker", || {
@@ -91,6 +91,28 @@ async fn undo_lists_its_keys_spares_all_others_and_can_be_taken_back() {
         assert_eq!(on_terminal(cluster, &command, typed), Some(code));
         assert_eq!(ok(cluster, "txn get z"), value);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn command_that_takes_an_undo_back_reaches_the_same_cluster() {
+    let (cluster, client) = &node().await;
+    ok(cluster, "txn put k 1");
+    let time = now(&transactions(client, ApiVersion::V1)).await;
+    ok(cluster, "txn put k 2");
+    let undo = format!("undo --yes --to {time}");
+    let advice = |printed: &str| printed.split('`').nth(1).unwrap().to_owned();
+
+    // A person pastes the command as it is.
+    let (code, screen) = shown_on_terminal(cluster, &undo, "");
+    assert_eq!((code, &*ok(cluster, "txn get k")), (Some(0), "1"));
+    let pasted = advice(&screen);
+    assert!(pasted.contains(&cluster.endpoints_flag()), "{pasted}");
+    strata(&words(&format!("{pasted} --yes --timeout 2m"))[1..], b"").expect(0);
+    assert_eq!(ok(cluster, "txn get k"), "2");
+
+    // A script adds its own connection flags.
+    let scripted = advice(&ok(cluster, &undo));
+    assert!(scripted.starts_with("strata undo --to "), "{scripted}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -36,7 +36,11 @@ pub(crate) fn on_terminal(cluster: &Cluster, args: &str, typed: &str) -> Option<
 }
 
 /// Like [`on_terminal`], and also returns what the terminal has received.
-fn shown_on_terminal(cluster: &Cluster, args: &str, typed: &str) -> (Option<i32>, String) {
+pub(crate) fn shown_on_terminal(
+    cluster: &Cluster,
+    args: &str,
+    typed: &str,
+) -> (Option<i32>, String) {
     let (mut master, mut slave) = (0, 0);
     // SAFETY: the null arguments are optional, and nothing else owns the new descriptors.
     let (mut keyboard, terminal) = unsafe {

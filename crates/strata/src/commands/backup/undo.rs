@@ -8,7 +8,7 @@ use strata_backup::{Overwritten, UndoOptions};
 use super::report::{self, StageBar};
 use super::{block_on, connect, on_thread, random_id, selection};
 use crate::args::{Api, Global, UndoArgs};
-use crate::connect::{check_history, transactions};
+use crate::connect::{check_history, repeated_flags, transactions};
 use crate::exit::{Failure, Outcome};
 use crate::signals::{Hangup, Stop};
 use crate::{confirm, output};
@@ -112,10 +112,14 @@ async fn undo(
                 "taking this run back leaves the keys half undone; --to {first} instead returns to the state before the first run, and discards all writes since"
             ));
         }
+        // A person pastes the command as it is, so it must lead to the same cluster. A script adds
+        // its own connection flags, and a repeated flag would be refused.
+        let connection = confirm::is_interactive().then(|| repeated_flags(global));
         lines.extend(before.map(|before| {
             format!(
-                "to take this back, run `strata undo{} --to {before}`",
-                report::scope_flags(&done.summary)
+                "to take this back, run `strata undo{}{} --to {before}`",
+                report::scope_flags(&done.summary),
+                connection.unwrap_or_default()
             )
         }));
         lines.join("\n")
