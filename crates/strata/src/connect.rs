@@ -17,6 +17,9 @@ use tokio::task::JoinSet;
 const CONNECT_SHARE: u32 = 5;
 /// Minimum timeout for the cluster's first response. The timeout still never exceeds `--timeout`.
 const CONNECT_TIMEOUT_MIN: Duration = Duration::from_secs(2);
+/// The advice for the case that no node responds.
+pub const START_ADVICE: &str =
+    "start a cluster with `strata up`, or specify its nodes with --endpoints";
 
 fn connect_timeout(timeout: Duration) -> Duration {
     (timeout / CONNECT_SHARE)
@@ -103,11 +106,7 @@ pub async fn connect_with(global: &Global, options: Options) -> Result<RawClient
         Err(strata_client::Error::Exhausted { last, .. }) => Err(Failure::error(format!(
             "no node responded at {} ({last}): {}",
             global.endpoints.join(","),
-            advice(
-                security.as_deref(),
-                &last,
-                "start a cluster with `strata up`, or specify its nodes with --endpoints"
-            )
+            advice(security.as_deref(), &last, START_ADVICE)
         ))),
         Err(error) => Err(error.into()),
     }

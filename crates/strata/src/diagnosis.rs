@@ -13,6 +13,19 @@ use crate::exit::Failure;
 use crate::http_get::{explained_page, json_page};
 use crate::{connect, output};
 
+/// The advice for the case that [`may_be_joining`] recognizes.
+pub const JOINING_ADVICE: &str =
+    "if the node is still waiting to join, its log says why; or specify others with --endpoints";
+
+/// Returns whether the endpoints' errors suggest a node that has not joined yet. Such a node
+/// responds to every connection with its incarnation instead of HTTP. The error depends on those
+/// bytes, and on whether they arrive before the request is sent.
+pub fn may_be_joining(errors: &str) -> bool {
+    ["not HTTP", "connection closed", "operation was canceled"]
+        .iter()
+        .any(|error| errors.contains(error))
+}
+
 struct Machine<'a> {
     global: &'a Global,
     security: Option<Arc<Security>>,

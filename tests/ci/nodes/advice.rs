@@ -359,14 +359,24 @@ async fn node_that_waits_to_join_is_not_taken_for_a_stopped_one() {
         "--data-dir",
         &dir,
     ]);
-    eventually_sync("the hint", || {
-        let why = through(&address, "why");
-        why.stderr
-            .contains("waiting to join")
-            .then_some(())
-            .ok_or(why)
-    })
-    .await;
+    // The error for a connection to this node varies, so `why` runs often enough to see each kind.
+    for command in ["why"; 20].into_iter().chain(["status"]) {
+        let output = eventually_sync("a response of the node", || {
+            let output = through(&address, command);
+            let is_absent = ["Connection refused", "no response"]
+                .iter()
+                .any(|error| output.stderr.contains(error));
+            if is_absent { Err(output) } else { Ok(output) }
+        })
+        .await;
+        let error = output.expect(3).stderr;
+        assert!(
+            error.contains("waiting to join") && !error.contains("strata up"),
+            "{error}"
+        );
+    }
+    let stopped = through(&absent.address(), "status").expect(3);
+    assert!(stopped.stderr.contains("strata up"), "{stopped:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

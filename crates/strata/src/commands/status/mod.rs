@@ -9,8 +9,8 @@ mod regions;
 
 use crate::args::Global;
 use crate::commands::scheduling;
-use crate::connect::connect;
-use crate::diagnosis::diagnose;
+use crate::connect::{START_ADVICE, connect};
+use crate::diagnosis::{JOINING_ADVICE, diagnose, may_be_joining};
 use crate::exit::{Failure, Outcome};
 use crate::{figures, output};
 pub use health::Observed;
@@ -91,11 +91,15 @@ pub async fn run(global: &Global) -> Outcome {
         let mut nodes_query = pin!(diagnose(global));
         loop {
             tokio::select! {
-                nodes = &mut nodes_query => break nodes?.ok(),
+                nodes = &mut nodes_query => break nodes?,
                 response = &mut scheduler_query, if early.is_none() => early = Some(response),
             }
         }
     };
+    let is_joining = diagnosis
+        .as_ref()
+        .is_err_and(|errors| may_be_joining(errors));
+    let diagnosis = diagnosis.ok();
     let listed = diagnosis.iter().flat_map(Diagnosis::findings);
     let mut found: Vec<Finding> = listed.filter_map(FindingEntry::known).collect();
     // The scheduler reports a restore itself. The finding outlasts it until the next summary.
@@ -121,6 +125,10 @@ pub async fn run(global: &Global) -> Outcome {
         (Ok(response), _) => response,
         (Err(_), Some(diagnosis)) if !found.is_empty() => {
             return print_outage(global, diagnosis, &found);
+        }
+        // The client cannot distinguish a node that waits to join from a stopped one.
+        (Err(Failure::Error(line)), _) if is_joining => {
+            return Err(Failure::error(line.replace(START_ADVICE, JOINING_ADVICE)));
         }
         (Err(failure), _) => return Err(failure),
     };

@@ -64,10 +64,8 @@ async fn cluster(global: &Global, checks: bool) -> Outcome {
 fn advice_without_diagnosis(errors: &str) -> &'static str {
     if errors.contains(STORE_REMOVED) {
         "specify the current nodes with --endpoints, and stop the removed one"
-    } else if errors.contains("not HTTP") || errors.contains("connection closed") {
-        // The errors "not HTTP" and "connection closed" can mean that the node has not joined yet.
-        // Until then, it responds to every connection with its incarnation instead of HTTP.
-        "if the node is still waiting to join, its log says why; or specify others with --endpoints"
+    } else if diagnosis::may_be_joining(errors) {
+        diagnosis::JOINING_ADVICE
     } else {
         "start a node, or specify others with --endpoints"
     }
