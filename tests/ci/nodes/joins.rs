@@ -13,6 +13,8 @@ async fn assert_refused(cluster: &mut Cluster, id: u64, code: i32, reason: &str)
         status.code() == Some(code) && error.is_some_and(|line| line.contains(reason)),
         "{status}: {output}"
     );
+    // A node waits only for its name to resolve. These refusals must end it at once.
+    assert!(!output.contains("waiting for the members"), "{output}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -27,6 +29,12 @@ async fn bad_input_invalid_joins_and_drains_are_refused() {
         (
             "--advertise-addr",
             &closed.address(),
+            3,
+            "cannot reach the new node",
+        ),
+        (
+            "--advertise-addr",
+            &format!("localhost:{}", closed.number()),
             3,
             "cannot reach the new node",
         ),

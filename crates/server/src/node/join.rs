@@ -1,11 +1,12 @@
 //! Implements `--join`: connects a new node to the nodes that the option lists.
 
 use std::convert::Infallible;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use slog::Logger;
+use slog::{Logger, warn};
 use strata_control::membership::{Dialer, Joined, Joiner, Process};
 use strata_control::{CallError, Clock, Control};
 use strata_proto::metapb::Store;
@@ -30,6 +31,11 @@ use crate::pd::TIKV_VERSION;
 
 /// Pause after a connection could not be accepted.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(200);
+/// How long a new node waits for its host name to lead to it. DNS servers commonly cache a missing
+/// or outdated record for 30 s.
+const NAME_TIME: Duration = Duration::from_secs(120);
+/// Pause between two attempts to join during that time.
+const NAME_PAUSE: Duration = Duration::from_secs(2);
 
 /// Returns the description of this process that is sent to other stores.
 pub(super) fn process(options: &NodeOptions) -> Process {
@@ -81,12 +87,45 @@ pub(super) async fn join(
 ) -> Result<Option<Joined>, NodeError> {
     let incarnation = own.map_or_else(random_number, |own| Ok(own.incarnation))?;
     tokio::select! {
-        joined = joiner.join(incarnation, own, known) => joined.map_err(NodeError::Refused),
+        joined = join_when_resolved(joiner, incarnation, own, known) => joined.map_err(NodeError::Refused),
         never = respond_to_probes(listener, incarnation), if own.is_none() => match never {},
         () = interrupted, if known.stores.is_none() => {
             Err(NodeError::Refused("interrupted: run the same command to join".to_owned()))
         }
     }
+}
+
+/// Repeats [`Joiner::join`] while the members cannot find this node by its host name.
+///
+/// A container often starts before its DNS record is published, or while the members still get the
+/// IP address of its predecessor. An exit would then count as a crash, and delay the next start. So
+/// the node waits for up to [`NAME_TIME`]. Every other refusal is returned at once.
+async fn join_when_resolved(
+    joiner: &Joiner<impl Dialer>,
+    incarnation: u64,
+    own: Option<&StoreIdent>,
+    known: &ClusterDecisions,
+) -> Result<Option<Joined>, String> {
+    let has_name = joiner.process.store.address.parse::<SocketAddr>().is_err();
+    let deadline = Instant::now() + NAME_TIME;
+    loop {
+        match joiner.join(incarnation, own, known).await {
+            Err(reason) if has_name && found_nobody(&reason) && Instant::now() < deadline => {
+                warn!(joiner.logger, "waiting for the members to reach this node by its name";
+                    "reason" => reason);
+                sleep(NAME_PAUSE).await;
+            }
+            joined => return joined,
+        }
+    }
+}
+
+/// Returns whether a member has refused the join because no machine responded at the new node's
+/// address. A closed port or another process there indicates a wrong flag, which waiting cannot fix.
+fn found_nobody(refusal: &str) -> bool {
+    refusal.contains("cannot reach the new node")
+        && !refusal.contains("Connection refused")
+        && !refusal.contains("another process responds")
 }
 
 pub(super) async fn respond_to_probes(listener: &TcpListener, incarnation: u64) -> Infallible {
@@ -166,5 +205,78 @@ impl Dialer for GrpcDialer {
         self.call(address, move |mut node| async move {
             node.replace_store(request).await
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A cluster that refuses every join for this reason.
+    struct Refusing(String, Instant);
+
+    impl Clock for Refusing {
+        fn now(&self) -> Duration {
+            self.1.elapsed()
+        }
+
+        fn sleep_until(&self, at: Duration) -> BoxFuture<'_, ()> {
+            Box::pin(tokio::time::sleep_until(self.1 + at))
+        }
+    }
+
+    impl Dialer for Refusing {
+        fn join(&self, _: &str, _: JoinRequest) -> BoxFuture<'_, Result<JoinResponse, CallError>> {
+            Box::pin(async { Err(CallError::Invalid(self.0.clone())) })
+        }
+
+        fn replace_store(
+            &self,
+            _: &str,
+            _: ReplaceStoreRequest,
+        ) -> BoxFuture<'_, Result<ReplaceStoreResponse, CallError>> {
+            unreachable!("a join replaces no store")
+        }
+    }
+
+    /// Returns how long a node at `address` waits before it reports the refusal.
+    async fn waited(address: &str, refusal: &str) -> Duration {
+        let joiner = Joiner {
+            dialer: Refusing(refusal.to_owned(), Instant::now()),
+            others: vec!["member:1".to_owned()],
+            process: Process {
+                store: Store {
+                    address: address.to_owned(),
+                    ..Store::default()
+                },
+                election_timeout: Duration::ZERO,
+                boot: 0,
+            },
+            token_hash: 0,
+            restart_time: Duration::ZERO,
+            logger: Logger::root(slog::Discard, slog::o!()),
+        };
+        let known = ClusterDecisions::default();
+        let joined = join_when_resolved(&joiner, 1, None, &known).await;
+        assert!(joined.unwrap_err().ends_with(refusal));
+        joiner.dialer.now()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn join_waits_only_for_a_name_that_leads_nowhere_and_only_for_a_limited_time() {
+        let probe = |cause| format!("store 1 cannot reach the new node at an address ({cause})");
+        for cause in ["failed to lookup address information", "no response"] {
+            let time = waited("new:1", &probe(cause)).await;
+            assert!((NAME_TIME..=NAME_TIME + NAME_PAUSE).contains(&time));
+        }
+        for (address, refusal) in [
+            ("127.0.0.1:1", probe("no response")),
+            ("[::1]:1", probe("no response")),
+            ("new:1", probe("Connection refused (os error 111)")),
+            ("new:1", probe("another process responds")),
+            ("new:1", "wrong cluster token".to_owned()),
+        ] {
+            assert_eq!(waited(address, &refusal).await, Duration::ZERO, "{refusal}");
+        }
     }
 }
