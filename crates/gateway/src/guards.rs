@@ -18,8 +18,14 @@ pub(crate) fn check(settings: &Settings, is_plaintext: bool, head: &Parts) -> Re
         return Err(Code::Browser
             .because("the API refuses browsers: send neither Origin nor Sec-Fetch-Site"));
     }
-    if is_plaintext && !has_known_host(&settings.hosts, head) {
-        return Err(Code::Host.because("the request names an unknown host: use an IP address, or add the name to server.http-hosts"));
+    let of_header = || Authority::try_from(head.headers.get(HOST)?.as_bytes()).ok();
+    let authority = head.uri.authority().cloned().or_else(of_header);
+    let host = authority.as_ref().map(Authority::host);
+    if is_plaintext && !host.is_some_and(|host| is_known(&settings.hosts, host)) {
+        return Err(Code::Host.because(format!(
+            "the request names an unknown host ({}): use an IP address, or add the name to server.http-hosts",
+            host.unwrap_or("none")
+        )));
     }
     Ok(())
 }
@@ -31,12 +37,7 @@ pub(crate) fn check_enabled(settings: &Settings) -> Result<()> {
     Err(Code::Disabled.because("the HTTP API is off: run `strata cluster set http-api on`"))
 }
 
-fn has_known_host(hosts: &[String], head: &Parts) -> bool {
-    let of_header = || Authority::try_from(head.headers.get(HOST)?.as_bytes()).ok();
-    let Some(authority) = head.uri.authority().cloned().or_else(of_header) else {
-        return false;
-    };
-    let host = authority.host();
+fn is_known(hosts: &[String], host: &str) -> bool {
     host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
         || host.eq_ignore_ascii_case("localhost")
         || hosts.iter().any(|known| known.eq_ignore_ascii_case(host))
