@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Builds the container image around a finished binary, with podman or else Docker. The binary must
-# run on Debian 12.
+# run on Debian 12. Docker must support named build contexts: version 20.10, which Debian 12 ships,
+# does not, and fails with "unsupported frontend capability".
 #
 #   scripts/image.sh BINARY TAG [BUILD-OPTION...]
 set -euo pipefail
@@ -12,7 +13,7 @@ scripts/check-binary.sh "$binary"
 context=$(mktemp -d)
 trap 'rm -rf "$context"' EXIT
 strip --strip-debug -o "$context/strata" "$binary"
-cp LICENSE "$context"
+cp --parents LICENSE packaging/docker/entrypoint.sh "$context"
 scripts/notices.sh >"$context/NOTICES"
 # Only Docker's format has a health check.
 build=(podman build --format docker)

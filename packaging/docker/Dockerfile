@@ -36,6 +36,7 @@ RUN groupadd --gid 10001 strata \
     && install -d -o strata -g strata -m 700 /var/lib/strata
 COPY --from=build /strata /usr/local/bin/strata
 COPY --from=build /NOTICES /usr/share/doc/strata/NOTICES
+COPY --chmod=755 packaging/docker/entrypoint.sh /usr/local/bin/entrypoint.sh
 COPY LICENSE /usr/share/doc/strata/copyright
 USER 10001:10001
 VOLUME /var/lib/strata
@@ -44,7 +45,6 @@ ENV HEALTHCHECK_URL=http://127.0.0.1:2379/healthz
 HEALTHCHECK --interval=5s --timeout=5s --start-period=60s \
     CMD curl --fail --silent --show-error --noproxy '*' "$HEALTHCHECK_URL" || exit 1
 STOPSIGNAL SIGTERM
-ENTRYPOINT ["strata"]
-# A single node, for clients on the host: publish it with -p 127.0.0.1:2379:2379.
-CMD ["node", "--id=1", "--addr=0.0.0.0:2379", "--advertise-addr=127.0.0.1:2379", \
-     "--data-dir=/var/lib/strata", "--initial-cluster=1=127.0.0.1:2379"]
+# Runs `strata` with the container's arguments. Without any, it runs a single node.
+ENTRYPOINT ["/usr/local/bin/entrypoint.sh"]
+CMD []

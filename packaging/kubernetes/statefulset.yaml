@@ -97,6 +97,10 @@ spec:
             # Settings for all nodes (docs/settings.md).
             - name: STRATA_LOG_LEVEL
               value: info
+            # The names of the Service `strata`. Without TLS, the HTTP API refuses unknown names.
+            # Do not add strata.NAMESPACE, which can also be a public domain, such as strata.dev.
+            - name: STRATA_SERVER_HTTP_HOSTS
+              value: strata,strata.$(POD_NAMESPACE).svc,strata.$(POD_NAMESPACE).svc.cluster.local
           ports:
             - name: strata
               containerPort: 2379

@@ -51,6 +51,37 @@ def check_default_command(stage: Stage, host: Container) -> None:
     assert host.kv("get", "greeting") == "alone"
     node.stop()
 
+    # With one variable, the same volume serves other containers, like a service of a CI job.
+    address = f"{node.name}:{port}"
+    set_dns(node.name, node.address)
+    node.service["environment"] = {"ADVERTISE_ADDR": address}
+    node.start()
+    wait_until_healthy(node)
+    job = Container("job", stage, {"environment": {"STRATA_ENDPOINTS": address}}, f"{SUBNET}.6")
+    job.reach(address)
+    job.kv("append", "greeting", " no more")
+    assert job.kv("get", "greeting") == "alone no more"
+    node.stop()
+
+    # A command with its own flags overrides the variable.
+    node.service["command"] = [
+        "node", "--id=1", f"--addr=0.0.0.0:{port}", f"--advertise-addr=127.0.0.1:{port}",
+        f"--data-dir={stage['VOLUME'][0]}", f"--initial-cluster=1=127.0.0.1:{port}"]
+    node.start()
+    wait_until_healthy(node)
+    host.reach(f"127.0.0.1:{port}")
+    assert host.kv("get", "greeting") == "alone no more"
+    node.stop()
+
+
+def check_up(stage: Stage) -> None:
+    options = {"command": ["up"], "volumes": [f"up-data:{stage['VOLUME'][0]}"]}
+    cluster = Container("local", stage, options, f"{SUBNET}.7")
+    cluster.start()
+    wait_for("strata up", lambda: cluster.healthy() and "cluster ready" in cluster.log())
+    cluster.kv("put", "greeting", "three")
+    cluster.stop()
+
 
 def check_compose(stage: Stage, services: dict[str, Any], host: Container) -> None:
     nodes = [Container(name, stage, service, f"{SUBNET}.{number}")
@@ -85,7 +116,22 @@ def check_compose(stage: Stage, services: dict[str, Any], host: Container) -> No
     second.stop()
     app.kv("append", "greeting", "!")
     assert host.kv("get", "greeting") == "hello again!"
+    second.start()
+    wait_until_healthy(second)
+
+    # A node whose volume is lost joins as a new store.
+    third.stop()
+    run("find", WORK / third.service["volumes"][0].split(":")[0], "-mindepth", "1", "-delete")
+    kept = [word for word in third.service["command"]
+            if not word.startswith(("--id=", "--initial-cluster="))]
+    third.service["command"] = [*kept, f"--join={first.advertised()},{second.advertised()}"]
+    third.start()
+    wait_until_healthy(third)
+    first.strata("store", "drain", "3")
+    # Now a quorum requires the new store.
     first.stop()
+    assert app.kv("get", "greeting") == "hello again!"
+    second.stop()
     third.stop()
 
 
@@ -112,6 +158,7 @@ def main() -> None:
     run("mount", "--bind", WORK / "hosts", host.root / "etc/hosts")
     try:
         check_default_command(stage, host)
+        check_up(stage)
         check_compose(stage, services, host)
         check_kubernetes(stage)
     except Exception:

@@ -7,6 +7,7 @@ the manifest's probes but ignores their periods and thresholds, which depend on 
 import json
 import os
 import re
+import subprocess
 import urllib.request
 from http.client import HTTPException
 from itertools import count
@@ -16,6 +17,7 @@ import yaml  # type: ignore[import-untyped]
 from containers_runtime import (
     HANG_SECONDS,
     HAS_IPV6,
+    IMAGE,
     PACKAGING,
     SUBNET,
     WORK,
@@ -27,7 +29,10 @@ from containers_runtime import (
     wait_for,
 )
 
-NAMESPACE = "example"
+# Short, because a container's name is also that of its network interface, which allows 15 bytes.
+NAMESPACE, NEW_NAMESPACE = "shop", "rescue"
+# The pods' IP addresses. None is used twice.
+ADDRESSES = (f"{SUBNET}.{number}" for number in count(100))
 # How long CoreDNS caches a record in a default installation.
 DNS_CACHE_SECONDS = 30
 # Anything else could change a pod's behaviour without the test noticing.
@@ -83,12 +88,28 @@ def privileges(pod: Manifest) -> dict[str, Any]:
     }
 
 
+def expand(text: str, environment: dict[str, str]) -> str:
+    return re.sub(r"\$\((\w+)\)", lambda name: environment[name[1]], text)
+
+
+def environment_of(container: Manifest, fields: dict[str, str],
+                   secret: dict[str, str]) -> dict[str, str]:
+    """Evaluates a container's variables in order, because each may refer to earlier ones."""
+    environment = dict(secret)
+    for variable in container["env"]:
+        environment[variable["name"]] = (
+            expand(variable["value"], environment) if "value" in variable
+            else fields[variable["valueFrom"]["fieldRef"]["fieldPath"]])
+    return environment
+
+
 class Pod(Container):
     """One ordinal of the StatefulSet with its volume, which outlives a deletion of the pod."""
 
-    def __init__(self, stage: Stage, statefulset: Manifest, ordinal: int, address: str) -> None:
-        name, spec = f"{statefulset['metadata']['name']}-{ordinal}", statefulset["spec"]
-        self.dns_name = f"{name}.{spec['serviceName']}.{NAMESPACE}.svc"
+    def __init__(self, stage: Stage, statefulset: Manifest, ordinal: int, namespace: str) -> None:
+        self.pod_name, self.namespace = f"{statefulset['metadata']['name']}-{ordinal}", namespace
+        name, spec = f"{namespace}-{self.pod_name}", statefulset["spec"]
+        self.dns_name = f"{self.pod_name}.{spec['serviceName']}.{namespace}.svc"
         [self.spec] = spec["template"]["spec"]["containers"]
 
         [claim], [mount] = spec["volumeClaimTemplates"], self.spec["volumeMounts"]
@@ -106,7 +127,7 @@ class Pod(Container):
             "command": [],
             **privileges(spec["template"]["spec"]),
             "volumes": [f"{self.volume.name}:{mount['mountPath']}"],
-        }, address)
+        }, next(ADDRESSES))
 
     @property
     def ip(self) -> str:
@@ -114,14 +135,11 @@ class Pod(Container):
         return ipv6(self.address) if self.uses_ipv6 else self.address
 
     def start(self) -> None:
-        fields = {"metadata.name": self.name, "metadata.namespace": NAMESPACE,
+        fields = {"metadata.name": self.pod_name, "metadata.namespace": self.namespace,
                   "status.podIP": self.ip}
-        environment = {variable["name"]: variable["value"] if "value" in variable
-                       else fields[variable["valueFrom"]["fieldRef"]["fieldPath"]]
-                       for variable in self.spec["env"]}
-        for text in (*self.spec["command"], *environment.values()):
+        for text in self.spec["command"]:
             assert not re.search(r"\$\$|\$\(\w+\)", text), f"Kubernetes would expand {text}"
-        self.service["environment"] = environment
+        self.service["environment"] = environment_of(self.spec, fields, {})
         super().start()
 
     def replace_volume(self) -> None:
@@ -148,45 +166,35 @@ class Pod(Container):
     def wait_until_started(self) -> None:
         wait_for(f"the startup probe of {self.name}", lambda: self.probe("startup"))
 
-    def wait_until_joined(self) -> None:
-        """Restarts the container, as the kubelet would, while peers have an outdated DNS record."""
-        def started() -> bool:
-            if self.process.poll() is not None:
-                self.assert_join_failed()
-                self.start()
-            return self.responds("startup")
-        wait_for(f"{self.name} to join", started)
-
-    def assert_join_failed(self) -> None:
-        errors = [line for line in self.log().splitlines() if line.startswith("error:")]
-        assert self.process.returncode == 3 and "cannot reach the new node" in errors[-1], (
-            f"{self.name} exited with {self.process.returncode}: {errors}")
+    def wait_until_refused(self, earlier_log: str) -> None:
+        """Waits until the peers have twice failed to reach the pod, which must not exit for that."""
+        def is_refused() -> bool:
+            assert self.process.poll() is None, f"{self.name} exited with {self.process.returncode}"
+            return self.log().removeprefix(earlier_log).count("cannot reach the new node") >= 2
+        wait_for(f"{self.name} to log why it waits", is_refused)
 
     def assert_live_but_not_ready(self) -> None:
         assert self.probe("liveness"), f"the liveness probe would kill {self.name}"
         assert not self.probe("readiness"), f"{self.name} is ready"
 
-    def log(self) -> str:
-        return (WORK / f"{self.name}.log").read_text()
-
 
 class Cluster:
     """The StatefulSet's pods, and a client that knows only the Service."""
 
-    def __init__(self, stage: Stage) -> None:
+    def __init__(self, stage: Stage, namespace: str) -> None:
         statefulset, service = read_manifests()
-        self.addresses = (f"{SUBNET}.{number}" for number in count(100))
-        self.pods = [Pod(stage, statefulset, ordinal, next(self.addresses))
+        self.pods = [Pod(stage, statefulset, ordinal, namespace)
                      for ordinal in range(statefulset["spec"]["replicas"] + 1)]
         self.running: list[Pod] = []
-        self.service = f"{service['metadata']['name']}.{NAMESPACE}.svc"
+        self.service = f"{service['metadata']['name']}.{namespace}.svc"
         [port] = service["spec"]["ports"]
         environment = {"STRATA_ENDPOINTS": f"{self.service}:{port['port']}"}
-        self.client = Container("client", stage, {"environment": environment}, f"{SUBNET}.4")
+        self.client = Container(f"{namespace}-client", stage, {"environment": environment},
+                                next(ADDRESSES))
         self.written = ""
 
     def create(self, pod: Pod, *, publish: bool = True) -> None:
-        pod.set_address(next(self.addresses))
+        pod.set_address(next(ADDRESSES))
         if publish:
             set_dns(pod.dns_name, pod.ip)
         pod.start()
@@ -244,6 +252,20 @@ def check_bootstrap(cluster: Cluster) -> None:
     cluster.assert_stores({1: first, 2: second, 3: third})
 
 
+def check_http_hosts(cluster: Cluster) -> None:
+    cluster.strata("cluster", "set", "http-api", "on")
+
+    def get(host: str) -> str:
+        return run(*cluster.client.command("curl", "--silent", "--header", f"Host: {host}:2379",
+                                           f"{cluster.service}:2379/api/kv/writes"))
+
+    wait_for("the HTTP API", lambda: get(cluster.service) == cluster.written)
+    for host in ("strata", f"{cluster.service}.cluster.local"):
+        assert get(host) == cluster.written, f"{host} is refused"
+    refusal = json.loads(get("other.invalid"))
+    assert refusal["code"] == "host" and "other.invalid" in refusal["detail"], refusal
+
+
 def follower_pod(stage: Stage, secret: dict[str, str]) -> Container:
     """The pod of the backup's Deployment, with the image's volume."""
     spec = yaml.safe_load((PACKAGING / "kubernetes/backup/follower.yaml").read_text())["spec"]
@@ -255,15 +277,9 @@ def follower_pod(stage: Stage, secret: dict[str, str]) -> Container:
     assert spec["selector"]["matchLabels"] == labels
     assert not nodes["metadata"]["labels"].items() <= labels.items(), "it would count as a node"
     assert container["image"] == nodes["spec"]["containers"][0]["image"]
-    environment, fields = dict(secret), {"metadata.namespace": NAMESPACE}
-
-    def expand(text: str) -> str:
-        return re.sub(r"\$\((\w+)\)", lambda name: environment[name[1]], text)
-
-    for variable in container["env"]:
-        environment[variable["name"]] = (expand(variable["value"]) if "value" in variable
-                                         else fields[variable["valueFrom"]["fieldRef"]["fieldPath"]])
-    options = {"command": [expand(word) for word in container["args"]], "environment": environment,
+    environment = environment_of(container, {"metadata.namespace": NAMESPACE}, secret)
+    options = {"command": [expand(word, environment) for word in container["args"]],
+               "environment": environment,
                "volumes": [f"repository:{stage['VOLUME'][0]}"]}
     return Container("follower", stage, options | privileges(pod), f"{SUBNET}.5")
 
@@ -303,8 +319,12 @@ def check_lost_volume(cluster: Cluster) -> None:
 
     cluster.delete(first)
     first.replace_volume()
-    cluster.create(first)
-    first.wait_until_joined()
+    # The peers still get the address of the deleted pod from their DNS cache.
+    set_dns(first.dns_name, first.ip)
+    earlier_log = first.log()
+    cluster.create(first, publish=False)
+    first.wait_until_refused(earlier_log)
+    set_dns(first.dns_name, first.ip)
     cluster.wait_until_ready(first)
     cluster.strata("store", "drain", "1")
     cluster.assert_stores({4: first, 2: second, 3: third})
@@ -316,10 +336,8 @@ def check_scale_up(cluster: Cluster) -> None:
     cluster.strata("operator", "pause")
     # A container usually starts before its DNS record is published.
     cluster.create(fourth, publish=False)
-    fourth.process.wait(HANG_SECONDS)
-    fourth.assert_join_failed()
+    fourth.wait_until_refused("")
     set_dns(fourth.dns_name, fourth.ip)
-    fourth.wait_until_joined()
     cluster.wait_until_ready(fourth)
     cluster.assert_stores({4: first, 2: second, 3: third, 5: fourth})
     cluster.strata("region", "move-peer", "2", "--from=2", "--to=5")
@@ -350,13 +368,49 @@ def check_scale_down(cluster: Cluster) -> None:
     cluster.assert_serves()
 
 
+def salvage_pod(stage: Stage, survivor: Pod) -> Container:
+    """The pod of packaging/kubernetes/salvage, with the volume of a stopped pod."""
+    pod = yaml.safe_load((PACKAGING / "kubernetes/salvage/pod.yaml").read_text())["spec"]
+    [container] = pod["containers"]
+    assert container["image"] == survivor.spec["image"]
+    data, scratch = (mount["mountPath"] for mount in container["volumeMounts"])
+    (IMAGE / scratch.lstrip("/")).mkdir()
+    options = {"volumes": [f"{survivor.volume.name}:{data}"]}
+    salvage = Container("salvage", stage, options | privileges(pod))
+    run("mount", "-t", "tmpfs", "-o", "mode=777", "tmpfs", f"{salvage.root}{scratch}")
+    return salvage
+
+
+def check_lost_majority(old: Cluster, stage: Stage) -> None:
+    survivor = old.running[0]
+    # The last write must have reached the survivor. It has, if a quorum requires that pod.
+    assert len(old.running) == 2
+    old.delete(*old.running)
+    salvage = salvage_pod(stage, survivor).command(
+        "strata", "backup", "salvage", "-", "--data-dir", "/var/lib/strata", "--scratch-dir", "/out")
+    archive = subprocess.check_output(salvage, timeout=HANG_SECONDS)
+
+    new = Cluster(stage, NEW_NAMESPACE)
+    pods = new.pods[:3]
+    for pod in pods:
+        new.create(pod)
+    new.wait_until_ready(*pods)
+    restore = pods[0].command("strata", f"--timeout={HANG_SECONDS}",
+                              "backup", "restore", "-", "--allow-salvaged")
+    subprocess.check_output(restore, input=archive, timeout=2 * HANG_SECONDS)
+    new.written = old.written
+    new.assert_serves()
+    new.delete(*pods)
+
+
 def check_kubernetes(stage: Stage) -> None:
-    cluster = Cluster(stage)
+    cluster = Cluster(stage, NAMESPACE)
     check_bootstrap(cluster)
+    check_http_hosts(cluster)
     check_follower(cluster, stage)
     check_lost_volume(cluster)
     check_scale_up(cluster)
     # By now there are pods that bootstrapped, that replaced one of those, and that were added.
     check_rolling_restart(cluster)
     check_scale_down(cluster)
-    cluster.delete(*cluster.running)
+    check_lost_majority(cluster, stage)

@@ -78,10 +78,11 @@ def build_image(stage: Stage, binary: bytes) -> None:
     for command in stage["RUN"]:
         if not command.startswith("apt-get"):
             run("chroot", IMAGE, "sh", "-c", command)
-    [target] = [Path(f"{IMAGE}{copy.split()[-1]}") for copy in stage["COPY"] if "/bin/" in copy]
-    run("mount", "-t", "tmpfs", "-o", "mode=755", "tmpfs", target.parent)
-    target.write_bytes(binary)
-    target.chmod(0o755)
+    run("mount", "-t", "tmpfs", "-o", "mode=755", "tmpfs", IMAGE / "usr/local/bin")
+    for *_, source, target in (copy.split() for copy in stage["COPY"] if "/bin/" in copy):
+        path = Path(f"{IMAGE}{target}")
+        path.write_bytes(binary if source == "/strata" else (PACKAGING.parent / source).read_bytes())
+        path.chmod(0o755)
 
 
 def set_dns(name: str, address: str | None) -> None:
@@ -144,7 +145,8 @@ class Container:
         entrypoint = self.service.get("entrypoint", json.loads(self.stage["ENTRYPOINT"][-1]))
         arguments = self.service.get("command", json.loads(self.stage["CMD"][-1]))
         with (WORK / f"{self.name}.log").open("a") as log:
-            self.process = subprocess.Popen(self.command(*entrypoint, *arguments), stderr=log)
+            self.process = subprocess.Popen(self.command(*entrypoint, *arguments),
+                                            stdout=log, stderr=log)
         self.proxies = [self.publish(*ports.split(":")) for ports in self.service.get("ports", [])]
 
     def publish(self, host: str, published: str, port: str) -> subprocess.Popen[bytes]:
@@ -161,6 +163,9 @@ class Container:
         for proxy in self.proxies:
             os.killpg(proxy.pid, signal.SIGKILL)
             proxy.wait()
+
+    def log(self) -> str:
+        return (WORK / f"{self.name}.log").read_text()
 
     def succeeds(self, *arguments: str) -> bool:
         return subprocess.run(self.command(*arguments), capture_output=True, check=False,
