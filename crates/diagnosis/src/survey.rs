@@ -400,17 +400,18 @@ pub async fn survey(
     };
     all.compare(asker, &mut best, noticed_at).await;
     current.clone().for_each(|other| best.add_own_report(other));
-    let members =
-        current.filter(|one| one.cluster_id().is_some() && one.status.admitted != Some(false));
-    let mut running = BTreeSet::from_iter(members.map(Diagnosis::store_id));
+    // A node with an empty data directory belongs to no cluster yet. If it responds at a member's
+    // address with that member's ID, a start would still be the wrong advice: its process runs.
+    let members = best.members();
+    let is_member = |one: &&Diagnosis| {
+        one.cluster_id().is_some() && one.status.admitted != Some(false)
+            || members.get(&one.store_id()) == Some(&one.status.address)
+    };
+    let mut running = BTreeSet::from_iter(current.filter(is_member).map(Diagnosis::store_id));
     // The chosen node may have a new data directory and be cut off, so that it has no cluster ID.
     // The nodes at its members' addresses then seem to be in another cluster, although that may be
     // its own. They have responded, so do not advise starting them.
-    for (id, address) in best
-        .members()
-        .iter()
-        .filter(|_| best.cluster_id().is_none())
-    {
+    for (id, address) in members.iter().filter(|_| best.cluster_id().is_none()) {
         running.extend(
             (all.errors
                 .get(address)
