@@ -97,7 +97,7 @@ async fn undo_lists_its_keys_spares_all_others_and_can_be_taken_back() {
 async fn command_that_takes_an_undo_back_reaches_the_same_cluster() {
     let (cluster, client) = &node().await;
     ok(cluster, "txn put k 1");
-    let time = now(&transactions(client, ApiVersion::V1)).await;
+    let time = now(client).await;
     ok(cluster, "txn put k 2");
     let undo = format!("undo --yes --to {time}");
     let advice = |printed: &str| printed.split('`').nth(1).unwrap().to_owned();
