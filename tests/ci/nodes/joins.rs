@@ -38,6 +38,12 @@ async fn bad_input_invalid_joins_and_drains_are_refused() {
             3,
             "cannot reach the new node",
         ),
+        (
+            "--advertise-addr",
+            &cluster.endpoints_flag().replace("127.0.0.1", "localhost"),
+            3,
+            "a process accepts the connection",
+        ),
         ("--labels", "zone", 2, "zone=NAME"),
         ("--labels", "rack=1", 2, "unknown label"),
         ("--labels", "zone=a,zone=b", 2, "twice"),

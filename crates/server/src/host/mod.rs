@@ -29,7 +29,7 @@ use strata_storage::Cf;
 use tokio::io::AsyncReadExt;
 use tokio::sync::{Semaphore, broadcast};
 use tokio::task::spawn_blocking;
-use tokio::time::{sleep, timeout};
+use tokio::time::{sleep, timeout, timeout_at};
 use tonic::Code;
 use tonic::transport::Channel;
 
@@ -42,6 +42,10 @@ use crate::rpc::store_call;
 use crate::security::Callers;
 use crate::transport::RaftTransport;
 use crate::wall_clock::wall_clock_ms;
+
+/// The beginning of the error of a probe that has connected, but received no incarnation. A joining
+/// node learns from it that its name resolves, so waiting would not help.
+pub(crate) const PROBE_CONNECTED: &str = "a process accepts the connection";
 
 /// A broadcast channel that passes region reports from the scheduler's leader to the watchers of
 /// regions.
@@ -326,9 +330,13 @@ impl Host for NodeHost {
 
     fn probe(&self, address: String, time: Duration) -> BoxFuture<'_, Result<u64, String>> {
         Box::pin(async move {
-            let read = async { dial(&address, time, None).await?.read_u64().await };
-            let found = timeout(time, read).await.map_err(|_| "no response")?;
-            found.map_err(|error| error.to_string())
+            let deadline = tokio::time::Instant::now() + time;
+            let socket = timeout_at(deadline, dial(&address, time, None)).await;
+            let mut socket = (socket.map_err(|_| "no response")?).map_err(|it| it.to_string())?;
+            match timeout_at(deadline, socket.read_u64()).await {
+                Ok(found) => found.map_err(|error| format!("{PROBE_CONNECTED}, but then: {error}")),
+                Err(_) => Err(format!("{PROBE_CONNECTED}, but sends no response")),
+            }
         })
     }
 }

@@ -27,6 +27,7 @@ use tonic::{Code, Response, Status};
 use super::open::random_number;
 use crate::config::options::{DEFAULT_CLUSTER_TOKEN, NodeError, NodeOptions};
 use crate::connections::{Connector, root_cause};
+use crate::host::PROBE_CONNECTED;
 use crate::pd::TIKV_VERSION;
 
 /// Pause after a connection could not be accepted.
@@ -124,8 +125,13 @@ async fn join_when_resolved(
 /// address. A closed port or another process there indicates a wrong flag, which waiting cannot fix.
 fn found_nobody(refusal: &str) -> bool {
     refusal.contains("cannot reach the new node")
-        && !refusal.contains("Connection refused")
-        && !refusal.contains("another process responds")
+        && ![
+            "Connection refused",
+            "another process responds",
+            PROBE_CONNECTED,
+        ]
+        .iter()
+        .any(|cause| refusal.contains(cause))
 }
 
 pub(super) async fn respond_to_probes(listener: &TcpListener, incarnation: u64) -> Infallible {
