@@ -209,10 +209,16 @@ fn other_flags(advisor: &Advisor, node: &NodeView, model: &NodeView) -> Finding 
     // refused summary from `model` is evidence of that, because a node sends summaries only to the
     // nodes in its own `--initial-cluster`.
     if model.refused.is_some() || id != advisor.standing.own_id && !is_member(model) {
-        let help = format!(
+        let mut help = format!(
             "{DISCARD}, and start node {id} with the {names} of node {}",
             model.store_id
         );
+        // In a cluster that has bootstrapped, this ID had another directory, which may be intact.
+        if is_member(model) {
+            help = format!(
+                "if the original directory of node {id} still exists, start the node on it; otherwise {help}"
+            );
+        }
         return correct(found, node, model, help);
     }
     // The other nodes do not seem to have this node in their `--initial-cluster`, so it was
