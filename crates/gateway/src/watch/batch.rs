@@ -6,6 +6,7 @@
 //! resumes from 15 skips the first two lines.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -120,7 +121,8 @@ pub(super) struct Source {
 /// Whether the gateway runs a watch of the Rust client as a shared feed or as a catch-up. That
 /// decides the watch's memory budget, and how often it runs a round.
 pub(super) enum Role {
-    Feed,
+    /// A feed, with the flag that shows whether its next round is queued.
+    Feed(Arc<AtomicBool>),
     /// A catch-up with its memory and the size of its buffer. It never idles, so that it ends soon.
     CatchUp(Arc<MemoryBudget>, usize),
 }
@@ -151,9 +153,12 @@ impl Batches {
             client,
             range,
         } = source;
-        let (budget, buffer_bytes, idles) = match role {
-            Role::Feed => (watches.budget.clone(), watches.buffer_bytes, true),
-            Role::CatchUp(budget, bytes) => (budget, bytes.min(watches.buffer_bytes), false),
+        let idles = matches!(role, Role::Feed(_));
+        let (budget, buffer_bytes, is_queued) = match role {
+            Role::Feed(is_queued) => (watches.budget.clone(), watches.buffer_bytes, is_queued),
+            Role::CatchUp(budget, bytes) => {
+                (budget, bytes.min(watches.buffer_bytes), Arc::default())
+            }
         };
         let mut options = WatchOptions::default();
         options.since = Some(Timestamp::from_version(since));
@@ -162,6 +167,7 @@ impl Batches {
         let limits = Box::new(Limits {
             watches: watches.clone(),
             idles,
+            is_queued,
             buffer: budget.reservation(),
             first_round: Some(first_round),
         });
@@ -294,6 +300,7 @@ pub(super) async fn version(client: &TxnClient, timestamp: Timestamp) -> Result<
 struct Limits {
     watches: Arc<Watches>,
     idles: bool,
+    is_queued: Arc<AtomicBool>,
     buffer: Reservation,
     first_round: Option<oneshot::Sender<()>>,
 }
@@ -314,7 +321,11 @@ impl WatchLimits for Limits {
     }
 
     fn next_woken_round(&mut self) -> BoxFuture<'_, ()> {
-        self.watches.woken_rounds.wait().boxed()
+        Box::pin(async {
+            self.is_queued.store(true, Relaxed);
+            self.watches.woken_rounds.wait().await;
+            self.is_queued.store(false, Relaxed);
+        })
     }
 
     fn resize(&mut self, bytes: usize) -> TxnResult<()> {
@@ -325,6 +336,31 @@ impl WatchLimits for Limits {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn feed_counts_as_queued_until_its_woken_round_may_run() {
+        let watches = Watches::new(0, Arc::new(|| false));
+        let is_queued = Arc::<AtomicBool>::default();
+        let mut limits = Limits {
+            watches: watches.clone(),
+            idles: true,
+            is_queued: is_queued.clone(),
+            buffer: watches.budget.reservation(),
+            first_round: None,
+        };
+        // A split has woken 1,000 other feeds first, whose rounds take five seconds.
+        let others = futures::future::join_all((0..1000).map(|_| watches.woken_rounds.wait()));
+        let meanwhile = async {
+            tokio::time::sleep(Duration::from_secs(3)).await;
+            assert!(is_queued.load(Relaxed));
+        };
+        let own = async {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            limits.next_woken_round().await;
+        };
+        tokio::join!(others, own, meanwhile);
+        assert!(!is_queued.load(Relaxed));
+    }
 
     #[test]
     fn watcher_within_a_batch_skips_earlier_lines_but_no_erasure() {

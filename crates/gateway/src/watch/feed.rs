@@ -5,7 +5,7 @@
 
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -30,6 +30,9 @@ pub(crate) struct Feed {
     /// `changed_ts`. At first, this is the beginning of the feed. It moves back when a catch-up
     /// finds no change in the time before.
     pub(super) known_ts: Arc<AtomicU64>,
+    /// Whether a store has reported a change, and the round that would read it waits for its turn.
+    /// That can take seconds, because a split wakes every feed of its region. The ring is then behind.
+    pub(super) is_queued: Arc<AtomicBool>,
     /// Rises whenever a request begins or stops waiting for a change. The feed keeps running while
     /// this keeps rising, so that the next request can reuse it.
     pub(super) waits: AtomicU64,
@@ -45,13 +48,15 @@ impl Feed {
             share,
             groups: Groups::default(),
             known_ts: known_ts.clone(),
+            is_queued: Arc::default(),
             waits: AtomicU64::new(0),
         };
+        let role = Role::Feed(feed.is_queued.clone());
         tokio::spawn(async move {
             let _running = running;
             tokio::select! {
                 () = sender.closed() => {}
-                Err(problem) = fill(&sender, &source, &known_ts) => {
+                Err(problem) = fill(&sender, &source, role, &known_ts) => {
                     sender.send_modify(|ring| ring.failure = Some(problem));
                 }
             }
@@ -75,6 +80,7 @@ impl Feed {
 async fn fill(
     ring: &watch::Sender<Ring>,
     source: &Source,
+    role: Role,
     known_ts: &AtomicU64,
 ) -> Result<Infallible> {
     let Source {
@@ -83,7 +89,7 @@ async fn fill(
     let since = client.timestamp().await?.version();
     known_ts.store(since, Relaxed);
     ring.send_modify(|ring| ring.resolved_ts = since);
-    let (mut batches, first_round) = Box::pin(Batches::open(source, since, Role::Feed)).await?;
+    let (mut batches, first_round) = Box::pin(Batches::open(source, since, role)).await?;
     let beginning = async {
         if first_round.await.is_ok() {
             ring.send_modify(|ring| ring.has_begun = true);

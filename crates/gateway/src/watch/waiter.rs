@@ -61,6 +61,7 @@ impl Feed {
             failure = async { later.await.ok()?.failure.clone() } => failure.map_or(Ok(true), Err),
             true = self.changed_earlier(position) => Ok(true),
             () = sleep_until(deadline) => Ok(position < self.known_ts.load(Relaxed)
+                || self.is_queued.load(Relaxed)
                 || self.ring.borrow().is_stalled()
                 || (self.source.watches.is_cut_off)()),
         };
