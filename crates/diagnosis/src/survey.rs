@@ -13,6 +13,7 @@ use futures::future::join_all;
 pub use strata_control::Clock;
 use strata_proto::refusal::OTHER_CLUSTER_HERE;
 
+use crate::findings::certificates::OTHERWISE;
 use crate::findings::{self, Condition, Finding, Kind, Remedy, RemedyKind, VerdictReport};
 use crate::flags::quote;
 use crate::pages::status::StatusPage;
@@ -193,7 +194,13 @@ impl Diagnosis {
             if let Some(id) = unheard {
                 if remedy.kind != RemedyKind::RepairNetwork {
                     remedy = Remedy::new(RemedyKind::RepairNetwork, Some(id));
-                    finding.help = format!(
+                    // A bad certificate would explain the silence, so keep that part of the advice.
+                    let kept = finding
+                        .help
+                        .find(OTHERWISE)
+                        .map_or(0, |at| at + OTHERWISE.len());
+                    finding.help.truncate(kept);
+                    finding.help += &format!(
                         "node {id} responds to this machine, so check its network and its log"
                     );
                 }

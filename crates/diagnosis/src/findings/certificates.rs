@@ -2,6 +2,9 @@
 
 use super::{Finding, Kind, NodeView, finding};
 
+/// Separates the advice to fix a certificate from the finding's usual advice, which follows it.
+pub(crate) const OTHERWISE: &str = "; if the problem persists, ";
+
 /// Adds the certificate problems that nodes report. Must run last, because it amends the advice of
 /// other findings.
 pub(super) fn add(nodes: &[NodeView], found: &mut Vec<Finding>) {
@@ -41,10 +44,14 @@ pub(super) fn add(nodes: &[NodeView], found: &mut Vec<Finding>) {
         for finding in found {
             if matches!(
                 finding.kind,
-                Kind::NoMajority | Kind::CutOff | Kind::NodeSilent | Kind::LinkCut
+                Kind::NotBootstrapped
+                    | Kind::NoMajority
+                    | Kind::CutOff
+                    | Kind::NodeSilent
+                    | Kind::LinkCut
             ) {
                 finding.help = format!(
-                    "fix the certificate of node {id}; if the problem persists, {}",
+                    "fix the certificate of node {id}{OTHERWISE}{}",
                     finding.help
                 );
             }

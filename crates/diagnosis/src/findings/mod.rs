@@ -7,7 +7,7 @@ mod advice;
 mod backups;
 mod callers;
 mod capacity;
-mod certificates;
+pub(crate) mod certificates;
 mod health;
 mod kind;
 mod outside;
