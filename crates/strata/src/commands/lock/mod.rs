@@ -88,11 +88,14 @@ async fn acquire_unless_stopped<'a>(
             }
         }
     };
-    let signal = tokio::select! {
-        lease = Lease::acquire(client, key, args) => return Ok((lease?, stop)),
-        signal = stopped => signal,
+    let ending = tokio::select! {
+        lease = Lease::acquire(client, key, args) => match lease {
+            Ok(lease) => return Ok((lease, stop)),
+            Err(failure) => Err(failure),
+        },
+        signal = stopped => Ok(signal),
     };
-    // A signal has ended the wait for the lock. The waiter's key in the lock's queue is now deleted
+    // A signal or an error has ended the wait. The waiter's key in the lock's queue is now deleted
     // in the background, so give that time to finish before exiting.
     let left = timeout(LEAVE_TIME, client.flush());
     tokio::select! {
@@ -100,7 +103,7 @@ async fn acquire_unless_stopped<'a>(
         // A second Ctrl-C exits at once, without waiting until the waiter's key is deleted.
         () = stop.wait() => {}
     }
-    die_of(signal)
+    die_of(ending?)
 }
 
 /// Renews the lock until the guard has ended. Also returns the reason if the lock was lost.
