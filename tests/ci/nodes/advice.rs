@@ -22,7 +22,11 @@ fn json(endpoint: &str, command: &str) -> Value {
 }
 
 /// Waits until `strata why` prints commands under this heading, and returns its output and the commands.
+///
+/// In its first tenth of a second, a node knows neither its own flags nor the others' conditions, and its
+/// advice is less specific. So this waits until two runs in a row agree on the impacts and the commands.
 async fn advice(endpoint: &str, heading: &str) -> (String, Vec<String>) {
+    let mut previous = None;
     eventually_sync(heading, || {
         let text = through(endpoint, "why").stdout;
         let after = text
@@ -30,8 +34,13 @@ async fn advice(endpoint: &str, heading: &str) -> (String, Vec<String>) {
             .ok_or(text.clone())?
             .1;
         let commands = after.lines().map_while(|line| line.strip_prefix("    "));
-        let commands = commands.map(str::to_owned).collect();
-        Ok::<_, String>((text, commands))
+        let commands = Vec::from_iter(commands.map(str::to_owned));
+        let impacts = text.lines().filter(|line| line.starts_with("  impact: "));
+        let current = (String::from_iter(impacts), commands.clone());
+        match previous.replace(current.clone()) == Some(current) {
+            true => Ok((text, commands)),
+            false => Err(text),
+        }
     })
     .await
 }
