@@ -5,15 +5,17 @@ import random
 import select
 import socket
 import threading
+import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import replace
 from functools import partial
 from socketserver import ThreadingTCPServer
 from typing import Any
 from urllib.parse import quote, urlsplit
 
+from locks import queued
 from proxies import Http2, Reply, curl, proxy
 from strata_http import Api, ApiError, put
 from support import MIB, Client, UnknownOutcome, equal, eventually
@@ -135,6 +137,30 @@ def check_wait_outlasts_the_usual_timeouts(api: Client, front: Client) -> None:
     assert "," not in reply.headers["X-Upstream"], "the proxy has tried another node"
 
 
+def check_marked_acquisition_outlasts_the_usual_timeouts(api: Client, front: Client) -> None:
+    target, request = f"lock/{api.prefix}held", {"owner": "waiter", "ttl": 900, "wait": 32}
+    api.expect(200, "POST", target, {"owner": "holder", "ttl": 900})
+    front.expect("lock-held", "POST", target, request, {"Safe-To-Repeat": "yes"})
+
+
+def check_disconnected_waiter_does_not_acquire(api: Client, front: Client) -> None:
+    def stays_free(key: str, headers: dict[str, str], pause: float) -> bool:
+        target, request = f"lock/{key}", {"owner": "waiter", "ttl": 900, "wait": 60}
+        token = api.expect(200, "POST", target, {"owner": "holder", "ttl": 900}).body["token"]
+        with closing(front.connect()) as connection:
+            connection.request("POST", front.path(target), json.dumps(request), headers)
+            eventually(lambda: queued(api, key))
+        time.sleep(pause)
+        api.expect(204, "DELETE", f"{target}?token={token}")
+        eventually(lambda: not queued(api, key))
+        return api.send("GET", target).outcome == "not-found"
+
+    for name, headers in (("plain", {}), ("marked", {"Safe-To-Repeat": "yes"})):
+        # On a slow machine, the release can overtake the disconnection. Then allow it more time.
+        tries = (stays_free(f"{api.prefix}{name}-{n}", headers, n) for n in (0.2, 1, 5, 30))
+        assert any(tries), f"a {name} request has taken the lock after its client disconnected"
+
+
 def check_only_safe_writes_are_repeated(api: Client, front: Client, relays: Relays) -> None:
     payer, payee, key = (api.prefix + name for name in ("payer", "payee", "plain"))
 
@@ -163,7 +189,12 @@ def check(name: str, api: Client) -> None:
         check_large_values_and_weak_tags(front)
         check_refusal_is_not_retried(front)
         check_watch_is_not_buffered(api, front)
-        check_wait_outlasts_the_usual_timeouts(api, front)
+        check_disconnected_waiter_does_not_acquire(api, front)
+        # These two only wait, so they share their time.
+        with ThreadPoolExecutor() as pool:
+            marked = pool.submit(check_marked_acquisition_outlasts_the_usual_timeouts, api, front)
+            check_wait_outlasts_the_usual_timeouts(api, front)
+            marked.result()
     relays = Relays()
     with ExitStack() as stack:
         nodes = [stack.enter_context(relays.to(url)) for url in api.urls]
