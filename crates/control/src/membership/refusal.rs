@@ -10,6 +10,7 @@ pub(super) const REMOVED_MARKER: &str = " was left out of this cluster";
 pub(super) const LOST_MARKER: &str = " lost its data directory";
 pub(super) const SUPERSEDED_MARKER: &str = " with another data directory";
 pub(super) const OUTDATED_MARKER: &str = " supports only cluster level";
+pub(super) const REVERTED_MARKER: &str = " runs on an older copy of its data directory";
 pub(super) const FLAGS_MARKER: &str = "check --cluster-token and --initial-cluster";
 pub(super) const FORMED_MARKER: &str = ", which has bootstrapped";
 pub(super) const MISADDRESSED_MARKER: &str = "; check --initial-cluster";
@@ -26,6 +27,8 @@ pub enum Refusal {
     Removed(u64),
     /// The store with this ID runs a binary that is too old for the cluster level.
     Outdated(u64),
+    /// The store with this ID runs on an older copy of its data directory.
+    Reverted(u64),
     /// The store with this ID listens at the address at which another store was expected.
     OtherStore(u64),
     /// The two nodes were bootstrapped with different flags.
@@ -60,6 +63,7 @@ impl Refusal {
             .map(Refusal::Emptied)
             .or(subject(REMOVED_MARKER).map(Refusal::Removed))
             .or(subject(OUTDATED_MARKER).map(Refusal::Outdated))
+            .or(subject(REVERTED_MARKER).map(Refusal::Reverted))
             .or(subject(MISADDRESSED_MARKER).map(Refusal::OtherStore))
             .or(contains(FLAGS_MARKER, Refusal::OtherFlags))
             .or(contains(TIMEOUT_MARKER, Refusal::OtherTimeout))
@@ -118,6 +122,10 @@ mod tests {
             (
                 "no member confirms store 5 at a:1, which may have joined a copy of the cluster",
                 Refusal::Unconfirmed,
+            ),
+            (
+                "store 1 runs on an older copy of its data directory; `strata why` shows the repair",
+                Refusal::Reverted(1),
             ),
             ("x lost its data directory", Refusal::Other),
             ("", Refusal::Other),

@@ -49,7 +49,9 @@ use strata_raftstore::WITNESS_LEVEL;
 
 use super::clones::{boot_of, clone_refusal, is_from};
 use super::decisions::{Standing, check_same_cluster, listed, merge_decisions, standing};
-use super::refusal::{LOST_MARKER, OUTDATED_MARKER, REMOVED_MARKER, UNCONFIRMED_MARKER};
+use super::refusal::{
+    LOST_MARKER, OUTDATED_MARKER, REMOVED_MARKER, REVERTED_MARKER, UNCONFIRMED_MARKER,
+};
 use super::witness::{Runs, continues, is_accused, is_served_process};
 
 /// What a process presents, on either side of a handshake.
@@ -315,11 +317,7 @@ fn check_runs(own: &Knowledge, peer: &HandshakePeer) -> HandshakeVerdict {
     let other = peer.testimony.as_ref();
     let is_older = other.is_some_and(|other| own.runs.is_older(id, peer.incarnation, other));
     let seen = other.and_then(|other| other.seen.as_ref());
-    let older = |id| {
-        format!(
-            "store {id} runs on an older copy of its data directory; `strata why` shows the repair"
-        )
-    };
+    let older = |id| format!("store {id}{REVERTED_MARKER}; `strata why` shows the repair");
     match (is_older, is_accused(seen, own.ident, &own.testimony)) {
         (true, true) => {
             let reason = format!(

@@ -52,6 +52,7 @@ pub(super) fn findings(advisor: &Advisor, own: &NodeView) -> Option<Vec<Finding>
         Refusal::OtherTimeout,
         Refusal::Outdated(id),
         Refusal::Emptied(id),
+        Refusal::Reverted(id),
         Refusal::Unconfirmed,
         Refusal::Other,
     ]

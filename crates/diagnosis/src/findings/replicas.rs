@@ -17,11 +17,10 @@ pub(super) fn add(advisor: &Advisor, found: &mut Vec<Finding>) {
     found.extend(summaries.clone().find_map(missing).map(advise));
     // Report stuck replica moves only if the operator can do something about them, because a move
     // may merely be waiting for another. Also skip the finding while a node is down, because that
-    // node's finding already says whether to add a new one.
-    let is_whole = advisor
-        .nodes
-        .iter()
-        .all(|node| !node.verdict.condition().is_down());
+    // node's finding already says whether to add a new one. The same holds if only the scheduler has
+    // lost a node, behind a cut link: that link needs the repair.
+    let is_whole = advisor.standing.lost.is_empty()
+        && (advisor.nodes.iter()).all(|node| !node.verdict.condition().is_down());
     if let Some(summary) = summaries.clone().find(|summary| !summary.stuck.is_empty())
         && remedy.kind != RemedyKind::Wait
         && is_whole

@@ -100,9 +100,13 @@ fn sample(half: u64) {
 /// * 30362 and 30846: a slow disk in the scheduler's majority kept a join and a drain from finishing.
 /// * 31391: a node that was cut off refused a new member, and was itself reported as refused.
 /// * 40463: a running node with an empty directory was cut off, and the advice was to start it.
+/// * 50913: the scheduler lost a store behind a cut link, and the advice was to add a node.
+/// * 51090: a healthy node between a reverted one and a misconfigured one blamed itself.
 #[test]
 fn advice_heals_the_seeds_that_have_found_faults() {
-    for seed in [20159, 21630, 21805, 30362, 30846, 31391, 40463] {
+    for seed in [
+        20159, 21630, 21805, 30362, 30846, 31391, 40463, 50913, 51090,
+    ] {
         if let Err(failure) = Plan::draw_advice(seed).run() {
             panic!("seed {seed}: {failure}");
         }
