@@ -101,7 +101,13 @@ impl Cluster {
     fn repair(&mut self) -> Result<Repaired, String> {
         let mut remedies = Vec::new();
         while remedies.len() < ROUNDS_MAX {
+            let stores = self.stores.len();
             self.run_for(EXPLANATION_TIME);
+            // A damaged node rebuilds itself as a new store, at a time of its own. That changes the
+            // world just as a remedy does, so the nodes get the same time to notice it.
+            if self.stores.len() > stores {
+                self.run_for(EXPLANATION_TIME);
+            }
             let mut outputs = Vec::new();
             for id in self.store_ids() {
                 let Some(output) = self.why(&[id]) else {

@@ -102,6 +102,7 @@ fn sample(half: u64) {
 /// * 40463: a running node with an empty directory was cut off, and the advice was to start it.
 /// * 50913: the scheduler lost a store behind a cut link, and the advice was to add a node.
 /// * 51090: a healthy node between a reverted one and a misconfigured one blamed itself.
+/// * 70125: the checker gave the nodes no time to notice a rebuild.
 #[test]
 fn advice_heals_the_seeds_that_have_found_faults() {
     for seed in [
