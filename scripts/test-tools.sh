@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs the named test tools if they are missing, and fails if it cannot.
 #
-#   scripts/test-tools.sh nextest|chromium|clang-tidy|promtool|go|java|minio|haproxy|nginx|openapi-generator|actionlint|cargo-deny|systemd-analyze...
+#   scripts/test-tools.sh nextest|chromium|clang-tidy|promtool|go|java|minio|haproxy|nginx|openapi-generator|actionlint|cargo-deny|systemd-analyze|llvm-profdata...
 set -euo pipefail
 
 cache=${STRATA_CACHE:-$HOME/.cache/strata}
@@ -49,6 +49,26 @@ install_go() {
     fi
     hash -r
     has_go || { echo "test tools: install Go 1.21 or later" >&2; exit 1; }
+}
+
+# The format of profiles changes with LLVM's version, so the tool must have that of the Rust compiler.
+link_profdata() {
+    local file
+    for file in "$(rustc --print target-libdir)/../bin/llvm-profdata" "llvm-profdata-$1" llvm-profdata; do
+        file=$(command -v "$file") && [[ $("$file" --version 2>&1) = *"LLVM version $1."* ]] || continue
+        [ "$file" -ef "$cache/bin/llvm-profdata" ] || ln -sf "$file" "$cache/bin/llvm-profdata"
+        return 0
+    done
+    return 1
+}
+install_profdata() {
+    local version
+    version=$(rustc -vV | sed -n 's/^LLVM version: \([0-9]*\).*/\1/p')
+    if link_profdata "$version"; then return; fi
+    if has rustup && rustup component add llvm-tools && link_profdata "$version"; then return; fi
+    if apt_install "llvm-$version" && link_profdata "$version"; then return; fi
+    echo "test tools: install llvm-profdata of LLVM $version" >&2
+    exit 1
 }
 
 # Installing Debian's package would start a Prometheus server.
@@ -133,6 +153,7 @@ for tool; do
     haproxy | nginx) "$tool" -v &>/dev/null || install_proxy "$tool" ;;
     openapi-generator) install_openapi_generator ;;
     schemathesis) install_schemathesis ;;
+    llvm-profdata) install_profdata ;;
     minio) install_minio ;;
     go) has_go || install_go ;;
     java) { has javac && has mvn; } || apt_install default-jdk-headless maven ;;
