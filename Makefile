@@ -42,6 +42,8 @@ DEV_DIR := $(CARGO_TARGET_DIR)/run
 DEV_BIN := $(DEV_DIR)/strata
 TEST_BIN := $(CARGO_TARGET_DIR)/debug/strata
 DIST_BIN := $(CARGO_TARGET_DIR)/dist/strata
+# The profile-guided binary, and the steps that lead to it.
+PGO_DIR := $(CARGO_TARGET_DIR)/pgo
 
 # Where `make release` writes its files.
 RELEASE_DIR ?= $(CARGO_TARGET_DIR)/artifacts
@@ -58,7 +60,7 @@ OPTIMIZED := $(if $(filter file,$(origin STRATA_BIN)),build)
 # Seeds of `make sim`.
 SEEDS ?= 0..2000
 
-.PHONY: help setup setup-tests run build build-dev build-dist build-hot-paths release test-image test-crates test-semver build-tests test test-core test-sim test-ci test-containers test-clients test-rust-suite test-upgrade package test-package list-tests lint bench bench-data bench-network bench-quick hot-paths sim planted
+.PHONY: help setup setup-tests run build build-dev build-dist build-pgo build-hot-paths release test-image test-crates test-semver build-tests test test-core test-sim test-ci test-containers test-clients test-rust-suite test-upgrade package test-package list-tests lint bench bench-data bench-network bench-quick hot-paths sim planted
 
 help: ## show this list
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## (.*)/  make \1\t\2/' | expand -t 22
@@ -160,8 +162,14 @@ build-dist: setup
 package: build-dist ## build a Debian package with a fully optimized binary
 	@STRATA_BIN=$(DIST_BIN) scripts/package.sh
 
-release: build-dist ## write a tarball, the Debian package and their checksums
-	@scripts/release.sh $(DIST_BIN) $(RELEASE_DIR)
+build-pgo: ## build the binary of a release: fully optimized, and guided by a profile
+	@scripts/setup.sh --compilers
+	@scripts/test-tools.sh python3 go llvm-profdata
+	@scripts/pgo/test.sh
+	scripts/pgo/build.sh $(PGO_DIR)
+
+release: build-pgo ## write a tarball, the Debian package and their checksums
+	@scripts/release.sh $(PGO_DIR)/strata $(RELEASE_DIR)
 
 test-package: setup-tests build-dev ## install the package into a temporary root, run it and remove it
 	STRATA_BIN=$(TESTED_BIN) scripts/test-package.sh

@@ -9,6 +9,8 @@
 #      build links
 #   4. .cargo/config.toml, which tells Cargo where that library is
 #
+# With --compilers, it stops after step 2, for a build that compiles its own RocksDB.
+#
 # Safe to run again at any time, also when an earlier run was cut off.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -76,6 +78,8 @@ have=$(rustc --version | cut -d' ' -f2)
 oldest=$(printf '%s\n%s\n' "$rust_needed" "$have" | sort -V | head -n 1)
 [ "$oldest" = "$rust_needed" ] ||
     fail "Rust $have is older than $rust_needed; run: rustup update stable"
+
+[ "${1:-}" != --compilers ] || exit 0
 
 # 3. RocksDB -----------------------------------------------------------------
 # Named by the version in Cargo.lock: bindings and library must come from one source.

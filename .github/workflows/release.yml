@@ -24,12 +24,18 @@ jobs:
       - name: Compare the tag with the version
         run: grep -xF "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
 
+      # The training of `make release` needs a newer Go than Debian 12 has.
+      - uses: actions/setup-go@v6
+        with:
+          go-version-file: scripts/bench/load/go.mod
+          cache: false
+
       # On Debian 12, because a binary needs at least the C library that it was built with.
       - name: Build the tarball and the package
         run: |
           mkdir files
-          docker run --rm -v "$PWD:/src" -w /src rust:1.95.0-bookworm \
-            sh -c 'git config --global --add safe.directory /src && make release RELEASE_DIR=files'
+          docker run --rm -v "$PWD:/src" -v "$(go env GOROOT):/opt/go:ro" -w /src rust:1.95.0-bookworm \
+            sh -c 'git config --global --add safe.directory /src && PATH=/opt/go/bin:$PATH make release RELEASE_DIR=files'
 
       - name: Build the image
         run: |
