@@ -23,6 +23,7 @@ step() {
     inputs=$(digest <<<"$2")
     shift 2
     if [ "$(cat "$dir/INPUTS" 2>/dev/null)" != "$inputs" ]; then
+        [ ! -e "$dir/INPUTS" ] || echo "pgo: ${dir##*/} starts afresh, because its inputs have changed" >&2
         # The record goes first, so that a partly removed directory is never taken as current.
         rm -f "$dir/INPUTS"
         rm -rf "$dir"
