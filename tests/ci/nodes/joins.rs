@@ -40,7 +40,7 @@ async fn bad_input_invalid_joins_and_drains_are_refused() {
         ),
         (
             "--advertise-addr",
-            &cluster.endpoints_flag().replace("127.0.0.1", "localhost"),
+            &cluster.address(1).replace("127.0.0.1", "localhost"),
             3,
             "a process accepts the connection",
         ),
