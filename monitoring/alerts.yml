@@ -317,7 +317,7 @@ groups:
           severity: warning
         annotations:
           summary: "values with a TTL may expire late"
-          description: "correct the clock and keep it synchronized, for example with NTP"
+          description: "correct the clock and keep it synchronized, for example with NTP; if it is right, correct those of the other nodes"
       - alert: StrataTimestampsAhead
         expr: max by (job, kind) (strata_finding{kind="timestamps-ahead"}) > 0
         for: 1m

@@ -168,7 +168,7 @@ kinds! {
     /// A wall clock differs from the others.
     ClockOff "clock-off" SetClock
         "values with a TTL may expire late"
-        "correct the clock and keep it synchronized, for example with NTP";
+        "correct the clock and keep it synchronized, for example with NTP; if it is right, correct those of the other nodes";
     /// Timestamps are ahead of the wall clock.
     TimestampsAhead "timestamps-ahead" Wait
         "locks and old versions take twice as long to expire"

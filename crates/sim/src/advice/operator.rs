@@ -91,8 +91,16 @@ impl Cluster {
             }
             RemedyKind::RepairNetwork => self.repair_links(remedy.store_id),
             RemedyKind::SetClock => {
-                self.world.wrong_clocks.remove(&id);
-                self.store_mut(id).clock.set_wall_offset(0);
+                // If most clocks are wrong by the same amount, the finding names one that is right.
+                // Its advice is then to correct the others.
+                let wrong = match self.world.wrong_clocks.contains(&id) {
+                    true => vec![id],
+                    false => Vec::from_iter(self.world.wrong_clocks.iter().copied()),
+                };
+                for id in wrong {
+                    self.world.wrong_clocks.remove(&id);
+                    self.store_mut(id).clock.set_wall_offset(0);
+                }
             }
             // The advice is to stop a refused process unless it is a member. There is nothing to
             // do: a simulated clone stops by itself, and any other process with this finding is a
