@@ -55,6 +55,8 @@ pub(crate) struct World {
     /// these problems for a while after they have ended, and the checker must allow that.
     bad_link_at: Option<Duration>,
     clone_at: Option<Duration>,
+    /// When a region was last seen without a leader.
+    leaderless_at: Option<Duration>,
     /// The links whose last handshake was rejected, as (from, to). The simulator delivers no
     /// messages over them.
     pub rejected: BTreeSet<(u64, u64)>,
@@ -102,11 +104,11 @@ impl Cluster {
         let mut remedies = Vec::new();
         while remedies.len() < ROUNDS_MAX {
             let stores = self.stores.len();
-            self.run_for(EXPLANATION_TIME);
+            self.await_explanation();
             // A damaged node rebuilds itself as a new store, at a time of its own. That changes the
             // world just as a remedy does, so the nodes get the same time to notice it.
             if self.stores.len() > stores {
-                self.run_for(EXPLANATION_TIME);
+                self.await_explanation();
             }
             let mut outputs = Vec::new();
             for id in self.store_ids() {

@@ -4,12 +4,13 @@ use std::time::Duration;
 
 use strata_control::{Call, Origin, Reply};
 use strata_diagnosis::findings::{Finding, Kind, Remedy, RemedyKind};
+use strata_diagnosis::observer::SHARE_INTERVAL;
 use strata_diagnosis::survey::Diagnosis;
-use strata_proto::metapb::{NodeState, PeerRole};
+use strata_proto::metapb::{NodeState, PeerRole, Region};
 use strata_proto::stratapb::StatusRequest;
 use strata_raftstore::SYSTEM_REGION_ID;
 
-use super::summary;
+use super::{EXPLANATION_TIME, summary};
 use crate::cluster::Cluster;
 use crate::control::send_call;
 use crate::tasks::Process;
@@ -22,6 +23,7 @@ const AFTERMATH: Duration = Duration::from_secs(90);
 /// `HANGS`.
 const SLOW: Duration = Duration::from_millis(100);
 const HANGS: Duration = Duration::from_secs(3);
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 const CALL_TIME: Duration = Duration::from_secs(2);
 /// The number of attempts to show that every region takes writes. One may fail even in a healthy
 /// cluster, if a leader is just being moved.
@@ -68,7 +70,7 @@ impl Cluster {
 
     /// Returns the voters of each region, according to the running replica that has seen the most changes.
     fn voters(&self) -> Vec<Vec<u64>> {
-        let voters = |region: &strata_proto::metapb::Region| {
+        let voters = |region: &Region| {
             let stores = self.stores.values().filter(|store| !store.is_wiped());
             let copies = stores.filter_map(|store| Some(store.entry(region.id)?.region.clone()));
             let newest = copies.max_by_key(|copy| copy.region_epoch.map(|epoch| epoch.conf_ver));
@@ -110,6 +112,25 @@ impl Cluster {
         self.probe(&[scheduler])
     }
 
+    /// Lets [`EXPLANATION_TIME`] pass, and notes when a region last had no leader.
+    pub(super) fn await_explanation(&mut self) {
+        let end = self.now() + EXPLANATION_TIME;
+        while self.now() < end {
+            self.run_for(SAMPLE_INTERVAL);
+            let is_led = |region: &Region| self.leader_of(region.id).is_some();
+            if !self.regions.iter().all(is_led) {
+                self.world.leaderless_at = Some(self.now());
+            }
+        }
+    }
+
+    /// Returns whether a region had no leader when the nodes last shared their summaries. If a voter's
+    /// disk is slow, elections can fail for long, and then succeed just before the check.
+    fn lacked_leader_lately(&self) -> bool {
+        let at = self.world.leaderless_at;
+        at.is_some_and(|at| self.now() <= at + SHARE_INTERVAL + SAMPLE_INTERVAL)
+    }
+
     fn is_recent(&self, at: Option<Duration>) -> bool {
         at.is_some_and(|at| self.now() < at + AFTERMATH)
     }
@@ -142,10 +163,22 @@ impl Cluster {
                     |region: &u64| self.leader_of(*region).is_some_and(|id| self.is_intact(id));
                 (self.has_majorities() || !finding.cause.contains("majority is available"))
                     && is_formed
-                    && (!finding.regions.iter().all(is_led) || self.takes_writes().is_err())
+                    && (!finding.regions.iter().all(is_led)
+                        || self.lacked_leader_lately()
+                        || self.takes_writes().is_err())
             }
+            // The probes do not reach every region, so this also looks at the node's replicas.
             Kind::RegionBlocked => {
-                self.slowest_disk_operation(id) >= HANGS || self.takes_writes().is_err()
+                let replicas = self
+                    .regions
+                    .iter()
+                    .filter_map(|it| self.store(id).entry(it.id));
+                let has_backlog = replicas
+                    .map(|replica| replica.view.numbers())
+                    .any(|numbers| numbers.applied < numbers.last);
+                self.slowest_disk_operation(id) >= if has_backlog { SLOW } else { HANGS }
+                    || self.lacked_leader_lately()
+                    || self.takes_writes().is_err()
             }
             Kind::DiskHangs | Kind::NodeStuck => self.slowest_disk_operation(id) >= HANGS,
             Kind::DiskSlow => self.slowest_disk_operation(id) >= SLOW,
