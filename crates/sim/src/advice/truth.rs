@@ -176,7 +176,9 @@ impl Cluster {
                 let has_backlog = replicas
                     .map(|replica| replica.view.numbers())
                     .any(|numbers| numbers.applied < numbers.last);
-                self.slowest_disk_operation(id) >= if has_backlog { SLOW } else { HANGS }
+                let is_slow = |other: &u64| self.slowest_disk_operation(*other) >= SLOW;
+                self.slowest_disk_operation(id) >= HANGS
+                    || has_backlog && self.stores.keys().any(is_slow)
                     || self.lacked_leader_lately()
                     || self.takes_writes().is_err()
             }

@@ -105,12 +105,12 @@ fn sample(half: u64) {
 /// * 70125: the checker gave the nodes no time to notice a rebuild.
 /// * 80213 and 80921: the checker missed a region whose elections failed on a slow disk.
 /// * 80324: two of three clocks were wrong alike, and the advice only named the third.
-/// * 81985: the checker missed a region whose entries waited for a slow disk.
+/// * 81985 and 91951: the checker missed a region whose entries waited for a slow or hung disk.
 #[test]
 fn advice_heals_the_seeds_that_have_found_faults() {
     for seed in [
         20159, 21630, 21805, 30362, 30846, 31391, 40463, 50913, 51090, 70125, 80213, 80324, 80921,
-        81985,
+        81985, 91951,
     ] {
         if let Err(failure) = Plan::draw_advice(seed).run() {
             panic!("seed {seed}: {failure}");
