@@ -368,45 +368,6 @@ impl Config {
         }
         None
     }
-
-    /// Returns the sample file, which lists every key with its description and default.
-    pub fn documented() -> String {
-        let mut text = String::from(
-            "# StrataKV node settings and their defaults. Write durations as 200ms, 1s or 5m, and\n\
-             # sizes as 100B, 512KiB or 8MiB. Environment variables override this file: for example,\n\
-             # STRATA_RAFT_TICK_INTERVAL sets raft.tick-interval. Settings that are commented out\n\
-             # are derived, or not supported by version 0.1.0 with these defaults.\n",
-        );
-        for (section, doc) in SECTIONS {
-            text.push_str("\n#");
-            text.push_str(&doc.join("\n#"));
-            text.push_str(&format!("\n[{section}]\n"));
-            for key in KEYS {
-                let Some(name) = key
-                    .name
-                    .strip_prefix(section)
-                    .and_then(|rest| rest.strip_prefix('.'))
-                else {
-                    continue;
-                };
-                let quote = if key.bare { "" } else { "\"" };
-                text.push('#');
-                text.push_str(&key.doc.join("\n#"));
-                let is_derived = sizing::DERIVED_KEYS.contains(&key.name);
-                if is_derived {
-                    text.push_str("\n# Derived from the memory limit and the CPUs unless it is set, for example:");
-                }
-                let comment = if is_derived || LATER_KEYS.contains(&key.name) {
-                    "# "
-                } else {
-                    ""
-                };
-                let default = key.default;
-                text.push_str(&format!("\n{comment}{name} = {quote}{default}{quote}\n"));
-            }
-        }
-        text
-    }
 }
 
 /// Returns the environment variable for a key, such as `STRATA_RAFT_TICK_INTERVAL` for
