@@ -53,14 +53,6 @@ pub struct Absence {
     pub is_confirmed: bool,
 }
 
-#[cfg(test)]
-impl Absence {
-    pub(crate) const KILLED: Self = Absence {
-        refused_at: Some(Duration::MAX),
-        is_confirmed: true,
-    };
-}
-
 /// The latest reports from all stores since this store became the leader of region 1.
 #[derive(Debug, Clone)]
 pub struct Reports {
@@ -372,27 +364,27 @@ impl Reports {
     pub fn store(&self, store_id: u64) -> Option<&StoreReport> {
         self.stores.get(&store_id)
     }
-
-    /// Returns the number of regions that each store leads, according to the last reports.
-    #[cfg(test)]
-    fn leader_counts(&self) -> BTreeMap<u64, u64> {
-        let mut counts = BTreeMap::new();
-        for leader in self.regions().filter_map(|report| report.leader) {
-            *counts.entry(leader.store_id).or_default() += 1;
-        }
-        counts
-    }
-
-    #[cfg(test)]
-    pub(crate) fn leader_count(&self, store_id: u64) -> u64 {
-        self.leader_counts().get(&store_id).copied().unwrap_or(0)
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::directory::tests::region;
+
+    impl Absence {
+        pub(crate) const KILLED: Self = Absence {
+            refused_at: Some(Duration::MAX),
+            is_confirmed: true,
+        };
+    }
+
+    impl Reports {
+        /// Returns the number of regions that a store leads, according to the last reports.
+        pub(crate) fn leader_count(&self, store_id: u64) -> u64 {
+            let leaders = self.regions().filter_map(|report| report.leader);
+            leaders.filter(|leader| leader.store_id == store_id).count() as u64
+        }
+    }
 
     const SECOND: Duration = Duration::from_secs(1);
 
