@@ -11,6 +11,9 @@ use crate::commands::kv::rows::{self, Row};
 use crate::commands::txn::script::{self, Operation};
 use crate::text;
 
+/// A parser for one row format. The `bool` argument is true if the input is hexadecimal.
+pub(crate) type Parse = fn(&[u8], bool) -> Result<Row, String>;
+
 /// Parses a valid command line. Building the parser costs far more than a fuzz case, so it is reused.
 pub(crate) fn parse_valid<'a>(words: impl IntoIterator<Item = &'a str>) -> Cli {
     thread_local!(static PARSER: RefCell<clap::Command> = RefCell::new(Cli::command()));
@@ -37,7 +40,7 @@ fn fuzz_import_rows() {
         } else {
             mutator.bytes(line)
         };
-        let row_formats: [(Rows, rows::Parse); 2] =
+        let row_formats: [(Rows, Parse); 2] =
             [(Rows::Json, rows::parse_json), (Rows::Tsv, rows::parse_tsv)];
         for (row_format, parse) in row_formats {
             for hex in [false, true] {

@@ -18,10 +18,6 @@ pub struct Row {
     pub ttl_seconds: u64,
 }
 
-/// A parser for one row format. The `bool` argument is true if the input is hexadecimal.
-#[cfg(test)]
-pub type Parse = fn(&[u8], bool) -> Result<Row, String>;
-
 /// Returns the format that a file's extension implies.
 pub fn format_by_extension(file: &str) -> Option<Rows> {
     let extension = Path::new(file).extension()?.to_str()?.to_ascii_lowercase();
@@ -291,6 +287,7 @@ fn write_csv(row: &Row, hex: bool) -> Result<String, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::tests::Parse;
 
     #[test]
     fn rows_round_trip_through_json_and_tsv() {
