@@ -43,6 +43,12 @@ impl From<strata_client::TxnError> for Failure {
     }
 }
 
+impl From<strata_storage::Error> for Failure {
+    fn from(error: strata_storage::Error) -> Self {
+        Failure::error(error)
+    }
+}
+
 impl From<std::io::Error> for Failure {
     fn from(error: std::io::Error) -> Self {
         Failure::Error(error.to_string())

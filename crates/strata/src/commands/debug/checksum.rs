@@ -1,6 +1,6 @@
 //! `strata debug checksum`: the checksum of a region's logical content.
 
-use super::{checked_region, damaged, no_region};
+use super::{checked_region, no_region};
 use crate::args::Global;
 use crate::exit::{Failure, Outcome};
 use crate::output;
@@ -14,11 +14,11 @@ use strata_storage::{
 pub fn run(global: &Global, kv: &impl ReadView, region_id: Option<u64>) -> Outcome {
     match region_id {
         Some(id) => {
-            let state = read_region_state(kv, id).map_err(damaged)?;
+            let state = read_region_state(kv, id)?;
             print_checksum(global, kv, Some(id), &state.ok_or_else(|| no_region(id))?)
         }
         None => {
-            let states = read_all_region_states(kv).map_err(damaged)?;
+            let states = read_all_region_states(kv)?;
             let complete = states.iter().filter(|state| check_complete(state).is_ok());
             complete
                 .into_iter()
@@ -49,11 +49,9 @@ fn print_checksum(
     check_complete(state).map_err(|reason| {
         Failure::error(format!("region {id} has no data on this store: {reason}"))
     })?;
-    let apply_state = read_apply_state(kv, id)
-        .map_err(damaged)?
-        .unwrap_or_default();
+    let apply_state = read_apply_state(kv, id)?.unwrap_or_default();
     let clock_ms = apply_state.region_clock_ms;
-    let sum = region_checksum(kv, region, clock_ms).map_err(damaged)?;
+    let sum = region_checksum(kv, region, clock_ms)?;
     let crc64 = format!("{:016x}", sum.crc64);
     let line = json!({
         "region_id": id,

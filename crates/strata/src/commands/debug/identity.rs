@@ -46,7 +46,7 @@ pub fn clear_reverted(global: &Global, path: &Path, is_confirmed: bool) -> Outco
         DataDir::open_existing(path, &EngineOptions::default()).map_err(Failure::error)?;
     let (store_id, raft) = (ident.store_id, &dir.engines().raft);
     let runs = record::get(raft, Cf::RaftLog, RecordKind::Runs, &keys::runs());
-    let mut runs: RunRecord = runs.map_err(Failure::error)?.unwrap_or_default();
+    let mut runs: RunRecord = runs?.unwrap_or_default();
     let evidence = std::mem::take(&mut runs.reverted);
     if evidence.is_empty() {
         return Err(Failure::No(format!(

@@ -1,6 +1,6 @@
 //! `strata debug keys`: lists the keys stored in a column family.
 
-use super::{checked_region, damaged, no_region, print_pairs};
+use super::{checked_region, no_region, print_pairs};
 use crate::args::{Family, Global, KeysArgs};
 use crate::exit::{Failure, Outcome};
 use crate::{output, text};
@@ -110,7 +110,7 @@ impl KeysArgs {
     /// Returns a region's key range in the column family. In the `raft` column family, the range
     /// covers the region's sessions, or the scheduler's records in the case of region 1.
     fn region_range(&self, kv: &impl ReadView, id: u64) -> Result<(Vec<u8>, Vec<u8>), Failure> {
-        let state = read_region_state(kv, id).map_err(damaged)?;
+        let state = read_region_state(kv, id)?;
         let state = state.ok_or_else(|| no_region(id))?;
         let region = checked_region(Some(id), &state)?;
         let nothing = || {

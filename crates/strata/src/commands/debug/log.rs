@@ -29,11 +29,7 @@ pub fn run(
     let (seen, next) = print_pairs(raft, Cf::RaftLog, (&start, &end), limit, print)?;
     if let Some((_, index)) = next.as_deref().and_then(keys::parse_raft_log) {
         output::note(&format!("more: continue with --from {index}"));
-    } else if seen == 0
-        && strata_storage::read_raft_state(raft, region_id)
-            .map_err(super::damaged)?
-            .is_none()
-    {
+    } else if seen == 0 && strata_storage::read_raft_state(raft, region_id)?.is_none() {
         return Err(no_region(region_id));
     }
     Ok(())

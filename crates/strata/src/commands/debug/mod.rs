@@ -93,10 +93,6 @@ fn print_pairs(
     Ok((count, next))
 }
 
-fn damaged(error: strata_storage::Error) -> Failure {
-    Failure::error(error.to_string())
-}
-
 fn no_region(region_id: u64) -> Failure {
     Failure::No(format!(
         "region {region_id} is not in this data directory: see `strata debug region-state`"

@@ -1,6 +1,6 @@
 //! `strata debug raft-state`, `apply-state` and `region-state`: print the state records.
 
-use super::{checked_region, damaged, no_region};
+use super::{checked_region, no_region};
 use crate::args::{Format, Global};
 use crate::exit::{Failure, Outcome};
 use crate::{output, text};
@@ -22,7 +22,7 @@ pub fn raft_states(
 ) -> Outcome {
     let mut rows = Vec::new();
     for id in ids(engines, region_id)? {
-        let Some(state) = read_raft_state(&engines.raft, id).map_err(damaged)? else {
+        let Some(state) = read_raft_state(&engines.raft, id)? else {
             continue;
         };
         let hard_state = state.hard_state.unwrap_or_default();
@@ -47,7 +47,7 @@ pub fn apply_states(
 ) -> Outcome {
     let mut rows = Vec::new();
     for id in ids(engines, region_id)? {
-        let Some(state) = read_apply_state(&engines.kv, id).map_err(damaged)? else {
+        let Some(state) = read_apply_state(&engines.kv, id)? else {
             continue;
         };
         rows.push(json!({
@@ -78,8 +78,8 @@ pub fn region_states(
     hex: bool,
 ) -> Outcome {
     let states = match region_id {
-        Some(id) => Vec::from_iter(read_region_state(&engines.kv, id).map_err(damaged)?),
-        None => read_all_region_states(&engines.kv).map_err(damaged)?,
+        Some(id) => Vec::from_iter(read_region_state(&engines.kv, id)?),
+        None => read_all_region_states(&engines.kv)?,
     };
     for state in &states {
         checked_region(region_id, state)?;
@@ -141,8 +141,7 @@ fn ids(engines: &Engines<impl ReadView>, region_id: Option<u64>) -> Result<BTree
     if let Some(id) = region_id {
         return Ok(BTreeSet::from([id]));
     }
-    let mut found: BTreeSet<u64> = read_all_region_states(&engines.kv)
-        .map_err(damaged)?
+    let mut found: BTreeSet<u64> = read_all_region_states(&engines.kv)?
         .iter()
         .filter_map(|state| Some(state.region.as_ref()?.id))
         .collect();
