@@ -1,6 +1,7 @@
 //! Exit codes and one-line error messages.
 
 use clap::error::ErrorKind;
+use std::fmt::Display;
 use std::process::ExitCode;
 
 /// The result of a command.
@@ -23,6 +24,18 @@ impl Failure {
     /// Creates an error with exit code 3. `line` should tell the user what to do.
     pub fn error(line: impl ToString) -> Self {
         Failure::Error(line.to_string())
+    }
+}
+
+/// Names the step that an error comes from.
+pub trait Context<T> {
+    /// Converts an error to a failure with exit code 3, whose line is `step: error`.
+    fn context(self, step: impl Display) -> Result<T, Failure>;
+}
+
+impl<T, E: Display> Context<T> for Result<T, E> {
+    fn context(self, step: impl Display) -> Result<T, Failure> {
+        self.map_err(|error| Failure::Error(format!("{step}: {error}")))
     }
 }
 

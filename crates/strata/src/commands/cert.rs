@@ -10,7 +10,7 @@ use serde_json::json;
 use strata_net::authority::{Authority, Signed};
 
 use crate::args::{CertArgs, CertCommand, Global};
-use crate::exit::{Failure, Outcome};
+use crate::exit::{Context, Outcome};
 use crate::output;
 use crate::output_file::{Access, OutputFile, sync_directory_of};
 
@@ -61,7 +61,7 @@ pub fn run(global: &Global, args: &CertArgs) -> Outcome {
     };
     let (shown, key) = (certificate.display().to_string(), key.display().to_string());
     let verb = if is_renewal { "renew" } else { "create" };
-    write().map_err(|error| Failure::error(format!("cannot {verb} {shown}: {error}")))?;
+    write().context(format!("cannot {verb} {shown}"))?;
     let expiry = chrono::DateTime::<chrono::Utc>::from(UNIX_EPOCH + validity.end);
     let key = (!is_renewal).then_some(key);
     let json = json!({ "certificate": shown, "key": key, "expires_ms": expiry.timestamp() * 1000 });

@@ -22,7 +22,7 @@ mod up;
 mod why;
 
 use crate::args::{Cli, Command};
-use crate::exit::{Failure, Outcome};
+use crate::exit::{Context, Outcome};
 use crate::{build_info, environment, processor};
 
 /// Runs the command that `cli` names.
@@ -72,6 +72,6 @@ fn block_on(command: impl Future<Output = Outcome>) -> Outcome {
     tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .map_err(|error| Failure::error(format!("cannot start the async runtime: {error}")))?
+        .context("cannot start the async runtime")?
         .block_on(command)
 }

@@ -1,7 +1,7 @@
 //! `strata node`: runs one storage node in the foreground until SIGTERM or Ctrl-C.
 
 use crate::args::{Global, NodeArgs};
-use crate::exit::{Failure, Outcome};
+use crate::exit::{Context, Failure, Outcome};
 use crate::signals::{Hangup, Stop};
 use futures::future::BoxFuture;
 use std::collections::BTreeMap;
@@ -30,7 +30,7 @@ pub fn run(global: &Global, args: NodeArgs) -> Outcome {
         .on_thread_unpark(strata_storage::mark_shared_thread)
         .enable_all()
         .build()
-        .map_err(|error| Failure::error(format!("cannot start the node's threads: {error}")))?;
+        .context("cannot start the node's threads")?;
     runtime.block_on(async {
         let mut stop = Stop::new(Hangup::StopsInTerminal)?;
         match strata_server::node::run(options, Some(new_api), async move { stop.wait().await })

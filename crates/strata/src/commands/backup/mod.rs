@@ -20,7 +20,7 @@ use strata_backup::{CreateOptions, Error, Progress, Selection};
 use strata_client::{Options, RawClient};
 
 use crate::args::{BackupCommand, Global, RestoreArgs, ScopeArgs};
-use crate::exit::{Failure, Outcome};
+use crate::exit::{Context, Failure, Outcome};
 use crate::output_file::{Access, OutputFile, Stream, has_data};
 use crate::signals::until_stopped;
 use crate::{connect, output, processor, text};
@@ -213,8 +213,7 @@ impl<'a> Destination<'a> {
             return Ok(());
         };
         let path = self.path.display();
-        file.finish()
-            .map_err(|error| Failure::error(format!("cannot write {path}: {error}")))?;
+        file.finish().context(format!("cannot write {path}"))?;
         output::print(global.format, &json, || {
             format!("{text}\n\nwritten to {path}")
         })
@@ -226,7 +225,7 @@ fn open_input(path: &Path) -> Result<File, Failure> {
         true => io::stdin().as_fd().try_clone_to_owned().map(File::from),
         false => File::open(path),
     };
-    file.map_err(|error| Failure::error(format!("cannot read {}: {error}", path.display())))
+    file.context(format!("cannot read {}", path.display()))
 }
 
 async fn create(global: &Global, path: &Path, options: CreateOptions, bar: &StageBar) -> Outcome {

@@ -27,7 +27,7 @@ mod txn;
 mod usage;
 
 use crate::args::{BenchCommand, Global, LoadArgs, Target};
-use crate::exit::{Failure, Outcome};
+use crate::exit::{Context, Failure, Outcome};
 use kind::Kind;
 use load::Results;
 use plan::Plan;
@@ -57,11 +57,7 @@ fn runtime(args: &LoadArgs) -> Result<tokio::runtime::Runtime, Failure> {
         .worker_threads(threads(args))
         .enable_all()
         .build()
-        .map_err(|error| {
-            Failure::error(format!(
-                "cannot start the load generator's threads: {error}"
-            ))
-        })
+        .context("cannot start the load generator's threads")
 }
 
 /// Runs one benchmark.

@@ -32,7 +32,7 @@ mod workload;
 
 use crate::args::{CheckArgs, Global};
 use crate::connect;
-use crate::exit::{Failure, Outcome};
+use crate::exit::{Context, Failure, Outcome};
 use leaders::Watch;
 use plan::Plan;
 use std::path::Path;
@@ -60,7 +60,7 @@ pub fn run(global: &Global, args: CheckArgs) -> Outcome {
         .worker_threads(2)
         .enable_all()
         .build()
-        .map_err(|error| Failure::error(format!("cannot start the async runtime: {error}")))?;
+        .context("cannot start the async runtime")?;
     if args.txn {
         return runtime.block_on(txn::run(global, &args));
     }
@@ -193,7 +193,7 @@ fn read(file: &Path) -> Result<History, Failure> {
         ))
     })?;
     let history = History::from_text(&text);
-    let history = history.map_err(|error| Failure::error(format!("{path}: {error}")))?;
+    let history = history.context(&path)?;
     if history.is_empty() {
         let line = format!("{path}: the history contains no operations to verify");
         return Err(Failure::error(line));

@@ -2,7 +2,7 @@
 
 use super::{checked_region, no_region};
 use crate::args::Global;
-use crate::exit::{Failure, Outcome};
+use crate::exit::{Context, Outcome};
 use crate::output;
 use serde_json::json;
 use strata_proto::raft_serverpb::{PeerState, RegionLocalState};
@@ -46,9 +46,7 @@ fn print_checksum(
 ) -> Outcome {
     let region = checked_region(requested, state)?;
     let id = region.id;
-    check_complete(state).map_err(|reason| {
-        Failure::error(format!("region {id} has no data on this store: {reason}"))
-    })?;
+    check_complete(state).context(format!("region {id} has no data on this store"))?;
     let apply_state = read_apply_state(kv, id)?.unwrap_or_default();
     let clock_ms = apply_state.region_clock_ms;
     let sum = region_checksum(kv, region, clock_ms)?;

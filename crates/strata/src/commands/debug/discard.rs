@@ -12,7 +12,7 @@ use serde_json::json;
 use strata_storage::{DataDirError, discard_unadmitted};
 
 use crate::args::Global;
-use crate::exit::{Failure, Outcome};
+use crate::exit::{Context, Failure, Outcome};
 use crate::output;
 
 /// How long `strata debug discard` waits for the node that uses the data directory to stop.
@@ -27,9 +27,8 @@ pub fn run(global: &Global, path: &Path) -> Outcome {
                 process_id: Some(id),
                 ..
             }) if !has_signalled && holds(id, path) => {
-                kill(Pid::from_raw(id as i32), Signal::SIGTERM).map_err(|error| {
-                    Failure::error(format!("cannot stop the node, process {id}: {error}"))
-                })?;
+                kill(Pid::from_raw(id as i32), Signal::SIGTERM)
+                    .context(format!("cannot stop the node, process {id}"))?;
                 has_signalled = true;
             }
             Err(DataDirError::InUse { .. }) if has_signalled && Instant::now() < deadline => {

@@ -7,7 +7,7 @@ pub mod rows;
 pub mod space;
 
 use crate::args::{Api, Format, Global, KvArgs, KvCommand};
-use crate::exit::{Failure, Outcome};
+use crate::exit::{Context, Failure, Outcome};
 use crate::{output, text};
 use bytes::Bytes;
 use serde_json::json;
@@ -262,8 +262,7 @@ pub fn read_value(
     hex: bool,
 ) -> Result<Bytes, Failure> {
     if let Some(path) = file {
-        let value = std::fs::read(path)
-            .map_err(|error| Failure::error(format!("cannot read {}: {error}", path.display())))?;
+        let value = std::fs::read(path).context(format!("cannot read {}", path.display()))?;
         return Ok(value.into());
     }
     match word {
@@ -271,7 +270,7 @@ pub fn read_value(
             let mut value = Vec::new();
             std::io::stdin()
                 .read_to_end(&mut value)
-                .map_err(|error| Failure::error(format!("cannot read stdin: {error}")))?;
+                .context("cannot read stdin")?;
             Ok(value.into())
         }
         word => text::value(global, word.unwrap_or_default(), hex),

@@ -9,7 +9,7 @@ use crate::args::{Api, Format, Global, Prefix, TxnArgs, TxnCommand};
 use crate::commands::kv;
 use crate::commands::kv::space::Space;
 use crate::commands::kv::{export, import, range};
-use crate::exit::{Failure, Outcome};
+use crate::exit::{Context, Failure, Outcome};
 use crate::{output, text};
 use bytes::Bytes;
 use script::Operation;
@@ -194,7 +194,7 @@ fn read_script(hex: bool) -> Result<Vec<Operation>, Failure> {
     }
     let mut input = Vec::new();
     let read = stdin.take(SCRIPT_BYTES_MAX + 1).read_to_end(&mut input);
-    read.map_err(|error| Failure::error(format!("cannot read stdin: {error}")))?;
+    read.context("cannot read stdin")?;
     if input.len() as u64 > SCRIPT_BYTES_MAX {
         return Err(Failure::error(format!(
             "the input exceeds {}: split it into several transactions; nothing was written",

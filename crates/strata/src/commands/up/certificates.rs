@@ -5,7 +5,7 @@
 //! can issue more.
 
 use crate::commands::cert;
-use crate::exit::Failure;
+use crate::exit::{Context, Failure};
 use crate::output;
 use std::path::{Path, PathBuf};
 use strata_client::CertificateFiles;
@@ -44,12 +44,7 @@ pub fn in_dir(root: &Path) -> Result<Option<Certificates>, Failure> {
     let root = std::path::absolute(root)?;
     let dir = root.join("tls");
     if !dir.exists() {
-        create(&root, &dir).map_err(|error| {
-            Failure::error(format!(
-                "cannot create certificates in {}: {error}",
-                dir.display()
-            ))
-        })?;
+        create(&root, &dir).context(format!("cannot create certificates in {}", dir.display()))?;
     }
     // Versions before 0.5.0 kept no key.
     if dir.join("ca.key").exists() {

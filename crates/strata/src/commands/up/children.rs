@@ -4,7 +4,7 @@
 //! work, they must be started from the main thread.
 
 use super::data_dir::ClusterDir;
-use crate::exit::{Failure, Outcome};
+use crate::exit::{Context, Failure, Outcome};
 use crate::signals::end_with_parent;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -263,7 +263,7 @@ fn start_node(
     end_with_parent(&mut command);
     let process = command
         .spawn()
-        .map_err(|error| Failure::error(format!("node {id} cannot be started: {error}")))?;
+        .context(format!("node {id} cannot be started"))?;
     Ok(Node {
         id,
         address: address.to_string(),

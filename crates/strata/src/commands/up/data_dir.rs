@@ -5,7 +5,7 @@
 //! replaced. The token is random, so two directories never bootstrap the same cluster.
 
 use crate::args::{NODES_MAX, REGIONS_RANGE, REPLICAS, UpArgs};
-use crate::exit::Failure;
+use crate::exit::{Context, Failure};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -237,11 +237,7 @@ fn random_token() -> Result<String, Failure> {
     let mut bytes = [0; 16];
     File::open("/dev/urandom")
         .and_then(|mut source| source.read_exact(&mut bytes))
-        .map_err(|error| {
-            Failure::error(format!(
-                "cannot get random numbers from the system: {error}"
-            ))
-        })?;
+        .context("cannot get random numbers from the system")?;
     Ok(hex::encode(bytes))
 }
 

@@ -21,7 +21,7 @@ use crate::commands::region::routing_key;
 use crate::commands::scheduling;
 use crate::connect::{self, connect};
 use crate::diagnosis;
-use crate::exit::{Failure, Outcome};
+use crate::exit::{Context, Failure, Outcome};
 use crate::http_get::{STORE_REMOVED, explained_page, member_page};
 use crate::{output, text};
 
@@ -189,9 +189,7 @@ async fn of_key(global: &Global, key: &[u8], args: &WhyArgs) -> Outcome {
     let cluster_id = Some(client.scheduler().cluster_id());
     let state: RegionPage = member_page(cluster_id, &address, PAGE_TIMEOUT, security, page)
         .await
-        .map_err(|error| {
-            Failure::error(format!("node {} at {address}: {error}", leader.store_id))
-        })?;
+        .context(format!("node {} at {address}", leader.store_id))?;
     let samples = state.write_samples;
     let stages = stages(&samples);
     let calls = calls(&state.call_samples);

@@ -12,7 +12,7 @@ use strata_client::txn::{Watch, WatchEvent};
 use strata_client::{Scan, Timestamp, TxnClient, TxnError};
 use tokio::process::Command;
 
-use crate::exit::{Failure, Outcome};
+use crate::exit::{Context, Failure, Outcome};
 use crate::{output, text};
 
 /// The command that `strata txn watch -- COMMAND` runs after changes, and the range of keys that it
@@ -61,8 +61,7 @@ impl OnChange<'_> {
             .stdin(Stdio::from(input))
             .status()
             .await;
-        let status =
-            status.map_err(|error| Failure::error(format!("cannot run {program}: {error}")))?;
+        let status = status.context(format!("cannot run {program}"))?;
         if !status.success() {
             output::note(&format!(
                 "{program} failed ({status}), and runs again after the next change"
