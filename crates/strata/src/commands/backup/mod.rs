@@ -11,7 +11,7 @@ use std::os::fd::AsFd;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, UNIX_EPOCH};
 
 use strata_backup::archive::{self, Summary};
 use strata_backup::repository::Repository;
@@ -329,9 +329,7 @@ async fn salvage(
             scratch.display()
         ))
     })?;
-    let now = SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .unwrap_or_default();
+    let now = UNIX_EPOCH.elapsed().unwrap_or_default();
     let identity = (random_id()?, now.as_millis() as u64);
     let (inside, progress) = (scratch.path().to_owned(), bar.clone());
     let paths = data_dirs.to_vec();

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, UNIX_EPOCH};
 
 use serde_json::{Value, json};
 use strata_backup::keyspace_name;
@@ -168,9 +168,7 @@ fn damage(status: &Status) -> Option<String> {
 /// Returns the age of the latest restorable time, by this machine's clock.
 fn lag(status: &Status) -> Option<Duration> {
     let latest = Timestamp::from_version(*status.intervals.last()?.end());
-    let now = SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .unwrap_or_default();
+    let now = UNIX_EPOCH.elapsed().unwrap_or_default();
     Some(now.saturating_sub(Duration::from_millis(latest.physical as u64)))
 }
 

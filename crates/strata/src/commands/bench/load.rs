@@ -129,11 +129,8 @@ pub async fn run(
     }
     let line = tokio::spawn(print_progress(kind, live.clone(), started));
     let mut all = Results::new(keys)?;
-    while let Some(ended) = tasks.join_next().await {
-        match ended {
-            Ok(results) => all.add(results),
-            Err(error) => std::panic::resume_unwind(error.into_panic()),
-        }
+    for results in tasks.join_all().await {
+        all.add(results);
     }
     line.abort();
     if std::io::stderr().is_terminal() {

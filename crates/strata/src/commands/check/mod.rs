@@ -97,7 +97,7 @@ fn removal_timeout(global: &Global) -> Duration {
 
 fn seed(args: &CheckArgs) -> u64 {
     args.seed.unwrap_or_else(|| {
-        let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
+        let now = std::time::UNIX_EPOCH.elapsed();
         now.map_or(0, |now| now.as_nanos() as u64)
     })
 }
