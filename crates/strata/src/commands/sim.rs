@@ -214,19 +214,17 @@ fn print_sums(global: &Global, sums: &Sums, threads: u64, wall: Duration) -> Out
 }
 
 fn run_one(global: &Global, plan: &Plan, trace_to: Option<&Path>) -> Outcome {
-    let (run, trace) = match trace_to {
-        None => (plan.run(), None),
-        Some(_) => {
+    let run = match trace_to {
+        None => plan.run(),
+        Some(path) => {
             let (run, trace) = plan.run_traced();
-            (run, Some(trace))
+            let written = crate::output_file::create_in_place(path).and_then(|mut file| {
+                std::io::Write::write_all(&mut file, trace_file::write(plan, &trace).as_ref())
+            });
+            written.map_err(|error| of_file(path, error))?;
+            run
         }
     };
-    if let (Some(path), Some(trace)) = (trace_to, trace) {
-        let written = crate::output_file::create_in_place(path).and_then(|mut file| {
-            std::io::Write::write_all(&mut file, trace_file::write(plan, &trace).as_ref())
-        });
-        written.map_err(|error| of_file(path, error))?;
-    }
     match run {
         Ok(report) => print_report(global, plan, &report),
         Err(failure) => print_failure(global, failure),

@@ -7,7 +7,7 @@ use crate::{output, text};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
-use strata_proto::metapb::{Peer, Region};
+use strata_proto::metapb::Peer;
 use strata_proto::raft_serverpb::{PeerState, RegionLocalState};
 use strata_storage::{
     Cf, Direction, Engines, ReadView, keys, read_all_region_states, read_apply_state,
@@ -101,23 +101,15 @@ fn region_row(state: &RegionLocalState, hex: bool) -> Value {
     let region = state.region.clone().unwrap_or_default();
     let epoch = region.region_epoch.unwrap_or_default();
     let peers: Vec<Value> = region.peers.iter().map(peer).collect();
-    let (start, end) = boundaries(&region, hex);
     json!({
         "region_id": region.id,
         "state": state_name(state.state()),
-        "start": start,
-        "end": end,
+        "start": text::to_json(&region.start_key, hex),
+        "end": text::to_json(&region.end_key, hex),
         "conf_ver": epoch.conf_ver,
         "version": epoch.version,
         "peers": peers,
     })
-}
-
-fn boundaries(region: &Region, hex: bool) -> (Value, Value) {
-    (
-        text::to_json(&region.start_key, hex),
-        text::to_json(&region.end_key, hex),
-    )
 }
 
 fn state_name(state: PeerState) -> &'static str {

@@ -115,23 +115,17 @@ fn value_text(mut rest: &[u8]) -> Option<Bytes> {
 
 fn json_bytes(name: &str, field: &Value, hex: bool) -> Result<Bytes, String> {
     let digits = match field {
-        Value::String(text) if hex => text,
+        Value::String(text) if hex => Some(text.as_str()),
         Value::String(text) => return Ok(text.clone().into_bytes().into()),
-        Value::Object(parts) if parts.len() == 1 => match parts.get("hex") {
-            Some(Value::String(digits)) => digits,
-            _ => {
-                return Err(format!(
-                    "{name} is neither a string nor {{\"hex\": \"...\"}}"
-                ));
-            }
-        },
-        _ => {
-            return Err(format!(
-                "{name} is neither a string nor {{\"hex\": \"...\"}}"
-            ));
-        }
+        Value::Object(parts) if parts.len() == 1 => parts.get("hex").and_then(Value::as_str),
+        _ => None,
     };
-    from_hex(name, digits)
+    match digits {
+        Some(digits) => from_hex(name, digits),
+        None => Err(format!(
+            "{name} is neither a string nor {{\"hex\": \"...\"}}"
+        )),
+    }
 }
 
 /// Decodes hexadecimal digits.

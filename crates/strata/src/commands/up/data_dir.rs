@@ -83,21 +83,18 @@ impl ClusterDir {
                 )));
             }
         };
+        let existing = cluster.nodes + cluster.joined;
         if let Some(nodes) = args.nodes
-            && nodes < cluster.nodes + cluster.joined
+            && nodes < existing
         {
             return Err(Failure::error(format!(
-                "{} holds a cluster of {} nodes, not {nodes}: omit --nodes, or choose another \
-                 --data-dir",
-                args.data_dir.display(),
-                cluster.nodes + cluster.joined
+                "{} holds a cluster of {existing} nodes, not {nodes}: omit --nodes, or choose \
+                 another --data-dir",
+                args.data_dir.display()
             )));
         }
-        let existing = cluster.nodes + cluster.joined;
-        if let Some(nodes) = args
-            .nodes
-            .filter(|nodes| *nodes > cluster.nodes + cluster.joined)
-        {
+
+        if let Some(nodes) = args.nodes.filter(|nodes| *nodes > existing) {
             cluster.joined = nodes - cluster.nodes;
             is_new = true;
         }

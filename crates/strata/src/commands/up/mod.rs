@@ -98,7 +98,7 @@ async fn watch(
     let options = crate::connect::options(global);
     let clients = secured.map(|with| with.clients);
     let security = clients.clone().map(Security::read).transpose();
-    let security = security.map_err(|error| Failure::error(error.to_string()))?;
+    let security = security.map_err(Failure::error)?;
     if let Some(defect) = security
         .as_ref()
         .and_then(crate::connect::certificate_defect)
