@@ -183,20 +183,10 @@ fn released(calls: &MetricFamily) -> MetricFamily {
         };
         let found = metric.get_histogram();
         let call = value_of(metric, "call").to_owned();
-        let sum = merged.entry((call, result)).or_insert_with(|| {
-            let mut empty = found.clone();
-            let mut buckets = found.get_bucket()[..RELEASED_BOUNDS].to_vec();
-            buckets
-                .iter_mut()
-                .for_each(|bucket| bucket.set_cumulative_count(0));
-            empty.set_bucket(buckets);
-            empty.set_sample_count(0);
-            empty.set_sample_sum(0.0);
-            empty
-        });
-        let mut buckets = sum.get_bucket().to_vec();
-        for (bucket, more) in buckets.iter_mut().zip(found.get_bucket()) {
-            bucket.set_cumulative_count(bucket.cumulative_count() + more.cumulative_count());
+        let sum = merged.entry((call, result)).or_default();
+        let mut buckets = found.get_bucket()[..RELEASED_BOUNDS].to_vec();
+        for (bucket, before) in buckets.iter_mut().zip(sum.get_bucket()) {
+            bucket.set_cumulative_count(bucket.cumulative_count() + before.cumulative_count());
         }
         sum.set_bucket(buckets);
         sum.set_sample_count(sum.get_sample_count() + found.get_sample_count());
