@@ -123,8 +123,7 @@ fn response(value: Value) -> Response {
 }
 
 fn refuse(code: StatusCode, reason: &str) -> Response {
-    let body = format!("{}\n", json!({ "error": reason }));
-    (code, [(header::CONTENT_TYPE, "application/json")], body).into_response()
+    (code, response(json!({ "error": reason }))).into_response()
 }
 
 /// Returns 200 once the store participates in its cluster, until the store begins to shut down.
