@@ -27,7 +27,7 @@ const STREAMS_MIN: usize = 16;
 type Carrier = (Connection, Arc<()>);
 
 /// All connections of one client.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub(crate) struct Channels {
     /// The ID of the only cluster to which these connections may send calls. It is 0 until the
     /// first node has responded with its cluster's ID.
@@ -44,14 +44,10 @@ pub(crate) struct Channels {
 impl Channels {
     pub(crate) fn new(options: &Options, security: Option<Arc<Security>>) -> Self {
         Self {
-            cluster_id: Arc::default(),
-            by_address: Arc::default(),
-            carriers: Arc::default(),
-            caller: None,
-            turn: Arc::default(),
             per_address: options.connections_per_store.max(1),
             connect_timeout: options.connect_timeout,
             security,
+            ..Self::default()
         }
     }
 

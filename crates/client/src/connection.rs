@@ -214,7 +214,7 @@ impl Connection {
                 cluster_id,
                 state: Mutex::default(),
                 failure: Mutex::default(),
-                progress: Arc::new(Progress::new()),
+                progress: Arc::default(),
             }),
             caller: None,
             pinned: None,

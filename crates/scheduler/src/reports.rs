@@ -54,7 +54,7 @@ pub struct Absence {
 }
 
 /// The latest reports from all stores since this store became the leader of region 1.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct Reports {
     /// A store that has not reported for this long counts as down.
     down_time: Duration,
@@ -83,14 +83,7 @@ impl Reports {
         Reports {
             down_time,
             led_since: now,
-            resumed_at: Duration::ZERO,
-            regions: BTreeMap::new(),
-            abandoned: BTreeSet::new(),
-            stores: BTreeMap::new(),
-            restarts: 0,
-            absent: BTreeMap::new(),
-            excused: BTreeSet::new(),
-            joined: BTreeMap::new(),
+            ..Reports::default()
         }
     }
 

@@ -14,6 +14,7 @@ use tokio::time::Instant;
 pub(super) const LARGE_BYTES: usize = 8 << 10;
 
 /// The progress of a connection's large messages.
+#[derive(Default)]
 pub(super) struct Progress {
     last: Mutex<Option<Instant>>,
     /// Number of large requests without a response.
@@ -30,13 +31,6 @@ impl Drop for Upload<'_> {
 }
 
 impl Progress {
-    pub(super) fn new() -> Self {
-        Self {
-            last: Mutex::default(),
-            uploads: watch::Sender::new(0),
-        }
-    }
-
     pub(super) fn record(&self) {
         *self.last.lock() = Some(Instant::now());
     }

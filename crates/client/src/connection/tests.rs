@@ -440,7 +440,7 @@ async fn connection_to_an_unresponsive_node_is_closed() {
 async fn ping_times_out_only_after_progress_has_ended() {
     let (socket, _silent_node) = tokio::io::duplex(LARGE_BYTES);
     let (_streams, mut connection) = h2::client::handshake(socket).await.unwrap();
-    let progress = Progress::new();
+    let progress = Progress::default();
     let mut keepalive = pin!(keepalive_timeout(
         connection.ping_pong().unwrap(),
         &progress

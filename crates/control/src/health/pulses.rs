@@ -31,6 +31,7 @@ const SUPPORT_TIME_MIN: Duration = Duration::from_secs(1);
 const LATE_TIME_MIN: Duration = Duration::from_millis(400);
 
 /// What this store has learned about its links from the pulses of the others.
+#[derive(Default)]
 pub(super) struct Pulses {
     own_id: u64,
     boot: u64,
@@ -77,13 +78,7 @@ impl Pulses {
             boot: boot.max(1),
             late_time: LATE_TIME_MIN.max(election_timeout),
             support_time: SUPPORT_TIME_MIN.max(election_timeout * 2),
-            started: None,
-            peers: BTreeMap::new(),
-            suspected: BTreeMap::new(),
-            connectivity: None,
-            last_round: Duration::ZERO,
-            own_links: OwnLinks::default(),
-            cuts: RecentCuts::default(),
+            ..Pulses::default()
         }
     }
 

@@ -85,6 +85,7 @@ struct Since {
 }
 
 /// The state of all nodes, with the findings and events derived from it.
+#[derive(Default)]
 pub struct Observer {
     own_id: u64,
     started: Duration,
@@ -123,14 +124,8 @@ impl Observer {
             own_id,
             started: now,
             layout,
-            is_ready: false,
-            nodes: BTreeMap::new(),
-            findings: Vec::new(),
             key_names: KeyNames::new(None),
-            since: BTreeMap::new(),
-            own_problems: BTreeSet::new(),
-            has_own_news: false,
-            events: VecDeque::new(),
+            ..Observer::default()
         }
     }
 
