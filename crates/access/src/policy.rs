@@ -108,10 +108,16 @@ pub fn find_keyspace(policy: &AccessPolicy, name: &str) -> Option<KeyspaceMeta> 
     (named.find(|keyspace| keyspace.state() != KeyspaceState::Tombstone)).cloned()
 }
 
+/// Returns the record of the keyspace with this ID. The record may be a tombstone.
+#[must_use]
+pub fn keyspace_record(policy: &AccessPolicy, id: u32) -> Option<&KeyspaceMeta> {
+    let position = (policy.keyspaces).binary_search_by_key(&id, |keyspace| keyspace.id);
+    Some(&policy.keyspaces[position.ok()?])
+}
+
 /// Returns the keyspace with this ID if it is disabled or deleted.
 pub(crate) fn closed_keyspace(policy: &AccessPolicy, id: u32) -> Option<&KeyspaceMeta> {
-    let position = (policy.keyspaces).binary_search_by_key(&id, |keyspace| keyspace.id);
-    Some(&policy.keyspaces[position.ok()?]).filter(|found| found.state() != KeyspaceState::Enabled)
+    keyspace_record(policy, id).filter(|found| found.state() != KeyspaceState::Enabled)
 }
 
 /// Returns the ranges of a keyspace's raw and transactional keys, in that order.

@@ -19,7 +19,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use strata_access::{KEYSPACE_ID_MAX, apply, check_keyspace_name, find_keyspace, keyspace_ranges};
+use strata_access::{
+    KEYSPACE_ID_MAX, apply, check_keyspace_name, find_keyspace, keyspace_ranges, keyspace_record,
+};
 use strata_keys::memcomparable;
 use strata_proto::keyspacepb::{KeyspaceMeta, KeyspaceState};
 use strata_proto::pdpb::SplitRegionsRequest;
@@ -119,12 +121,6 @@ fn not_found(name: &str) -> CallError {
     CallError::NotFound(KEYSPACE_MISSING.about(format_args!("{name:?}"), ""))
 }
 
-/// Returns the record of the keyspace with this ID. The record may be a tombstone.
-fn record(policy: &AccessPolicy, id: u32) -> Option<&KeyspaceMeta> {
-    let position = (policy.keyspaces).binary_search_by_key(&id, |keyspace| keyspace.id);
-    Some(&policy.keyspaces[position.ok()?])
-}
-
 /// The state of one call that executes a keyspace change.
 struct Work<'a> {
     keyspaces: &'a Keyspaces,
@@ -181,7 +177,7 @@ impl Work<'_> {
             return self.reserve(policy).await;
         }
         if self.action == Action::Delete
-            && let Some(known) = self.id.and_then(|id| record(policy, id))
+            && let Some(known) = self.id.and_then(|id| keyspace_record(policy, id))
             && known.name == self.name
             && known.state() == KeyspaceState::Tombstone
         {
@@ -249,7 +245,7 @@ impl Work<'_> {
         self.response.unconfirmed = recorded.unconfirmed;
         self.response.is_changed |= !recorded.is_unchanged;
         let policy = read_policy(locator, deadline).await?;
-        self.response.keyspace = record(&policy, id).cloned();
+        self.response.keyspace = keyspace_record(&policy, id).cloned();
         (self.response.keyspace.clone()).ok_or_else(|| not_found(&self.name))
     }
 
@@ -258,7 +254,7 @@ impl Work<'_> {
             Some(id) => id,
             None => self.free_id(policy).await?,
         };
-        let found = record(policy, id).map(KeyspaceMeta::state);
+        let found = keyspace_record(policy, id).map(KeyspaceMeta::state);
         // Validate the change first, so that no region is split for a change that will be refused.
         apply(
             policy,
@@ -283,7 +279,7 @@ impl Work<'_> {
     /// Reserves an ID by recording it as a deleted keyspace, so that no new keyspace takes it.
     async fn reserve(&mut self, policy: &AccessPolicy) -> Result<(), CallError> {
         let id = (self.id).ok_or_else(|| CallError::invalid("a reservation needs an ID"))?;
-        self.response.keyspace = record(policy, id).cloned();
+        self.response.keyspace = keyspace_record(policy, id).cloned();
         if self.response.keyspace.is_none() {
             self.put(id, None, KeyspaceState::Tombstone).await?;
         }
@@ -293,7 +289,7 @@ impl Work<'_> {
     /// Returns the lowest ID that has neither a keyspace record nor data. Clients choose their own
     /// key prefixes, so an ID may hold data even if no keyspace was ever created with it.
     async fn free_id(&self, policy: &AccessPolicy) -> Result<u32, CallError> {
-        let unrecorded = (1..=KEYSPACE_ID_MAX).filter(|id| record(policy, *id).is_none());
+        let unrecorded = (1..=KEYSPACE_ID_MAX).filter(|id| keyspace_record(policy, *id).is_none());
         let candidates = Vec::from_iter(unrecorded.take(CANDIDATES_MAX));
         for id in candidates {
             if !self.data.exists(id).await? {
@@ -339,7 +335,8 @@ impl Work<'_> {
             // call may have completed the deletion, and a restore may since have written new data
             // to the keyspace.
             let known = self.data.locator.context.cluster.access();
-            if archived.state() != KeyspaceState::Archived || record(&known, id) != Some(&archived)
+            if archived.state() != KeyspaceState::Archived
+                || keyspace_record(&known, id) != Some(&archived)
             {
                 return Err(CallError::Pending(
                     "another change is in progress".to_owned(),
