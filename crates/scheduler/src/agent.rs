@@ -7,7 +7,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use strata_proto::eraftpb::ConfChangeType;
 use strata_proto::metapb::RegionEpoch;
 use strata_proto::pdpb::RegionHeartbeatRequest;
 use strata_proto::raft_serverpb::RaftMessage;
@@ -15,7 +14,7 @@ use strata_proto::stratapb::{
     ClusterDecisions, PinnedLeader, RegionReports, RegionReportsReply, RegionStep, StalePeer,
     StoreCondition,
 };
-use strata_raftstore::{KNOWN_LEVEL, PeerChange, PeerChangeKind, RequestBody, merged_message};
+use strata_raftstore::{KNOWN_LEVEL, PeerChange, RequestBody, merged_message};
 
 use crate::loads::LoadMeter;
 
@@ -219,17 +218,7 @@ impl Agent {
 
 /// Converts a step to a request. Returns `None` if the step is malformed.
 fn request(step: RegionStep) -> Option<Action> {
-    let changes = step.changes.iter().map(|change| {
-        let kind = match ConfChangeType::try_from(change.change_type).ok()? {
-            ConfChangeType::AddNode => PeerChangeKind::AddVoter,
-            ConfChangeType::AddLearnerNode => PeerChangeKind::AddLearner,
-            ConfChangeType::RemoveNode => PeerChangeKind::Remove,
-        };
-        Some(PeerChange {
-            kind,
-            peer: change.peer?,
-        })
-    });
+    let changes = step.changes.iter().map(PeerChange::decode);
     let body = match (step.merge, step.changes.is_empty()) {
         (Some(command), _) => RequestBody::Merge(command),
         (None, true) => RequestBody::TransferLeader {

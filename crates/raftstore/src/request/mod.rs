@@ -20,7 +20,9 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use strata_proto::eraftpb::ConfChangeType;
 use strata_proto::metapb;
+use strata_proto::raft_cmdpb::ChangePeerRequest;
 use strata_proto::stratapb::{AddResult, DataCommand, DumpPage, MergeCommand, RawSpace};
 
 use crate::error::Error;
@@ -138,6 +140,22 @@ pub struct PeerChange {
     pub kind: PeerChangeKind,
     /// The peer's ID and store. Its role is ignored. IDs are never reused.
     pub peer: metapb::Peer,
+}
+
+impl PeerChange {
+    /// Decodes a change. Returns `None` if it has no peer, or this version does not know its type.
+    #[must_use]
+    pub fn decode(request: &ChangePeerRequest) -> Option<Self> {
+        let kind = match ConfChangeType::try_from(request.change_type).ok()? {
+            ConfChangeType::AddNode => PeerChangeKind::AddVoter,
+            ConfChangeType::AddLearnerNode => PeerChangeKind::AddLearner,
+            ConfChangeType::RemoveNode => PeerChangeKind::Remove,
+        };
+        Some(PeerChange {
+            kind,
+            peer: request.peer?,
+        })
+    }
 }
 
 /// The kind of a membership change.

@@ -31,7 +31,7 @@ pub(crate) mod region;
 use std::sync::Arc;
 
 use strata_proto::eraftpb::{ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2};
-use strata_proto::metapb::{Peer as PeerMeta, Region};
+use strata_proto::metapb::Region;
 use strata_proto::raft_cmdpb::{ChangePeerRequest, ChangePeerV2Request};
 use strata_raft::{ConfChangeError, Membership};
 use strata_storage::{Engine, conf_state_of};
@@ -180,16 +180,7 @@ pub(super) fn request_of(changes: &[PeerChange]) -> ChangePeerV2Request {
 
 /// Decodes a list of changes. Returns `None` if this version does not understand one of them.
 pub(super) fn changes_of(request: &ChangePeerV2Request) -> Option<Vec<PeerChange>> {
-    let change = |request: &ChangePeerRequest| {
-        let kind = match ConfChangeType::try_from(request.change_type).ok()? {
-            ConfChangeType::AddNode => PeerChangeKind::AddVoter,
-            ConfChangeType::AddLearnerNode => PeerChangeKind::AddLearner,
-            ConfChangeType::RemoveNode => PeerChangeKind::Remove,
-        };
-        let peer: PeerMeta = request.peer?;
-        Some(PeerChange { kind, peer })
-    };
-    request.changes.iter().map(change).collect()
+    request.changes.iter().map(PeerChange::decode).collect()
 }
 
 /// Returns the conf change for the Raft core. A list of several changes uses an explicit joint
