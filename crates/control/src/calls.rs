@@ -6,6 +6,7 @@
 //! RPC's row of [`strata_proto::rpc`].
 
 use strata_proto::rpc::Method;
+use strata_raftstore::SystemViewError;
 
 /// A call with its response type.
 pub trait SystemCall: Into<Call> {
@@ -116,6 +117,12 @@ impl CallError {
 
     pub(crate) fn invalid(reason: impl ToString) -> Self {
         CallError::Invalid(reason.to_string())
+    }
+}
+
+impl From<SystemViewError> for CallError {
+    fn from(error: SystemViewError) -> Self {
+        CallError::unavailable(error)
     }
 }
 

@@ -97,7 +97,7 @@ impl Leader {
         deadline: Duration,
     ) -> Result<Arc<AccessPolicy>, CallError> {
         let view = self.read(deadline).await.map_err(CallError::unavailable)?;
-        Ok(self.remember(read_access(&*view).map_err(CallError::unavailable)?))
+        Ok(self.remember(read_access(&*view)?))
     }
 
     /// Replicates the next version, and sends it to all stores. The caller holds `changing_access`.

@@ -50,11 +50,11 @@ impl Leader {
             .read_recording(deadline)
             .await
             .map_err(CallError::Unavailable)?;
-        let mut list = read_erasures(&*view).map_err(CallError::unavailable)?;
+        let mut list = read_erasures(&*view)?;
         list.erasures
             .retain(|erasure| erasure.number > after_number);
-        let since = read_erasures_since(&*view).map_err(CallError::unavailable)?;
-        let gc = read_gc_state(&*view).map_err(CallError::unavailable)?;
+        let since = read_erasures_since(&*view)?;
+        let gc = read_gc_state(&*view)?;
         (list.recorded_since, list.txn_safe_point) = (since.unwrap_or(0), gc.txn_safe_point);
         Ok(list)
     }

@@ -24,9 +24,9 @@ impl Leader {
         self.timestamp().await.map_err(CallError::Unavailable)?;
         let view = self.read(deadline).await.map_err(CallError::unavailable)?;
         if !request.wants_clock {
-            return list_eras(&*view, request).map_err(CallError::unavailable);
+            return Ok(list_eras(&*view, request)?);
         }
-        let mut clock = read_clock_record(&*view).map_err(CallError::unavailable)?;
+        let mut clock = read_clock_record(&*view)?;
         clock.push(self.oracle.lock().reading(self.clocks()));
         Ok(ErasResponse {
             clock,
@@ -44,9 +44,7 @@ impl Leader {
         let view = self.read(deadline).await.map_err(CallError::unavailable)?;
         let mark_of = |timestamp| {
             let era_id = era_at(&*view, Timestamp(timestamp).physical_ms());
-            era_id
-                .map(|era_id| HistoryMark { timestamp, era_id })
-                .map_err(CallError::unavailable)
+            era_id.map(|era_id| HistoryMark { timestamp, era_id })
         };
         let mut response = HistoryResponse {
             mark: Some(mark_of(now.0)?),
@@ -87,9 +85,7 @@ fn replaced_at(
     if keys.is_empty() {
         return Ok(0);
     }
-    let mut erasures = read_erasures(view)
-        .map_err(CallError::unavailable)?
-        .erasures;
+    let mut erasures = read_erasures(view)?.erasures;
     erasures.retain(|one| one.is_api_v2 && keys.covers(&one.start_key, &one.end_key));
     let created = Timestamp::compose(keyspace.created_at.unsigned_abs().saturating_mul(1000), 0);
     Ok(erasures

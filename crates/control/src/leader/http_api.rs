@@ -84,7 +84,7 @@ impl Leader {
     /// Reads the switch linearizably, and updates the copy that stores receive.
     async fn read_switch(&self, deadline: Duration) -> Result<HttpApiSwitch, CallError> {
         let view = self.read(deadline).await.map_err(CallError::unavailable)?;
-        let stored = read_http_api(&*view).map_err(CallError::unavailable)?;
+        let stored = read_http_api(&*view)?;
         let mut known = self.http_api.lock();
         if stored.version > known.committed.version {
             known.committed = stored;
