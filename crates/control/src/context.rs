@@ -91,12 +91,8 @@ impl Context {
         &self,
         request: &SyncAccessRequest,
     ) -> Result<StoreAccess, CallError> {
-        let (cluster_id, store_id) = (self.cluster.cluster_id, self.cluster.store_id);
-        if (request.cluster_id, request.store_id) != (cluster_id, store_id) {
-            return Err(CallError::invalid(
-                "another store is running at its address",
-            ));
-        }
+        self.cluster
+            .check_recipient(request.cluster_id, request.store_id)?;
         if !self.cluster.is_accepted(request.boot) {
             return Err(CallError::unavailable(
                 "it has had no handshake with the scheduler's leader",
@@ -105,7 +101,7 @@ impl Context {
         let adopted = self.adopt(request.decisions.clone().unwrap_or_default());
         adopted.await.map_err(CallError::Invalid)?;
         Ok(StoreAccess {
-            store_id,
+            store_id: self.cluster.store_id,
             version: self.cluster.access_version(),
             ..self.host.access_state()
         })

@@ -6,7 +6,6 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use slog::{info, warn};
-use strata_proto::refusal::NEEDS_LEVEL;
 use strata_proto::stratapb::replace_store_response::State;
 use strata_proto::stratapb::{ReplaceStoreRequest, ReplaceStoreResponse};
 use strata_raftstore::PULSE_LEVEL;
@@ -41,11 +40,7 @@ impl Leader {
         {
             return Err(CallError::invalid("the store belongs to another cluster"));
         }
-        if self.decisions().in_use < PULSE_LEVEL {
-            return Err(CallError::Unavailable(
-                NEEDS_LEVEL.about("this", format_args!("{PULSE_LEVEL}: upgrade all nodes")),
-            ));
-        }
+        self.require_level(PULSE_LEVEL)?;
         let mut decided = Replacement::Granted;
         self.change(deadline, |state, now| {
             let known = self.integrity(now, id);

@@ -1,7 +1,6 @@
 //! Updates the markers of incomplete restores.
 
 use bytes::Bytes;
-use strata_proto::refusal::NEEDS_LEVEL;
 use strata_proto::stratapb::{
     RestoreList, ScopedRestore, UpdateRestore, UpdateRestoreResponse, UpdateRestores,
 };
@@ -43,12 +42,7 @@ impl Leader {
         &self,
         update: UpdateRestores,
     ) -> Result<RestoreList, CallError> {
-        if self.decisions().in_use < SCOPED_RESTORE_LEVEL {
-            return Err(CallError::Unavailable(NEEDS_LEVEL.about(
-                "this",
-                format_args!("{SCOPED_RESTORE_LEVEL}: upgrade all nodes"),
-            )));
-        }
+        self.require_level(SCOPED_RESTORE_LEVEL)?;
         let command = update_restores(update);
         if command.len() > RESTORE_BYTES_MAX {
             return Err(CallError::invalid("the prefix is too long"));

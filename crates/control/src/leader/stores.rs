@@ -21,6 +21,16 @@ use crate::health::Verdict;
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
 
 impl Leader {
+    /// Refuses a call as unavailable until every node uses the cluster level that it needs.
+    pub(super) fn require_level(&self, level: u64) -> Result<(), CallError> {
+        if self.decisions().in_use < level {
+            return Err(CallError::Unavailable(
+                NEEDS_LEVEL.about("this", format_args!("{level}: upgrade all nodes")),
+            ));
+        }
+        Ok(())
+    }
+
     /// Returns all stores. Each member is listed with the address that it last reported, or else
     /// with its address in this node's address book. The address stored in region 1 is used only if
     /// neither exists. That address may point to another cluster, if the data directories were
@@ -151,11 +161,7 @@ impl Leader {
         request: SetApiV1Request,
         deadline: Duration,
     ) -> Result<SetApiV1Response, CallError> {
-        if self.decisions().in_use < SPLIT_LEVEL {
-            return Err(CallError::Unavailable(
-                NEEDS_LEVEL.about("this", format_args!("{SPLIT_LEVEL}: upgrade all nodes")),
-            ));
-        }
+        self.require_level(SPLIT_LEVEL)?;
         self.change(deadline, |state, _| state.set_v1(request.api_v1()))
             .await?;
         Ok(SetApiV1Response {})

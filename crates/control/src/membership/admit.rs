@@ -14,6 +14,16 @@ use super::Cluster;
 use crate::calls::CallError;
 
 impl Cluster {
+    /// Checks that a call for one particular store has reached that store.
+    pub(crate) fn check_recipient(&self, cluster_id: u64, store_id: u64) -> Result<(), CallError> {
+        if (cluster_id, store_id) != (self.cluster_id, self.store_id) {
+            return Err(CallError::invalid(
+                "another store is running at its address",
+            ));
+        }
+        Ok(())
+    }
+
     /// Checks that a new node fits this cluster, and returns its address.
     pub(crate) fn check_join(&self, request: &JoinRequest) -> Result<String, CallError> {
         if request.cluster_token_hash != self.ident.cluster_token_hash {

@@ -73,11 +73,7 @@ impl Checksums {
         time: Duration,
     ) -> Result<ReplicaChecksum, CallError> {
         let (host, cluster) = (&*context.host, &context.cluster);
-        if (request.cluster_id, request.store_id) != (cluster.cluster_id, cluster.store_id) {
-            return Err(CallError::invalid(
-                "another store is running at its address",
-            ));
-        }
+        cluster.check_recipient(request.cluster_id, request.store_id)?;
         let (region_id, comparison_id) = (request.region_id, request.comparison_id);
         // Leave time for the response.
         let deadline = host.now() + time.min(IDLE_TIME) * 3 / 4;

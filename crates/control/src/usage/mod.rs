@@ -105,11 +105,7 @@ impl Meter {
         request: &MeasureUsageRequest,
         time: Duration,
     ) -> Result<StoreUsage, CallError> {
-        if (request.cluster_id, request.store_id) != (cluster.cluster_id, cluster.store_id) {
-            return Err(CallError::invalid(
-                "another store is running at its address",
-            ));
-        }
+        cluster.check_recipient(request.cluster_id, request.store_id)?;
         let (policy, deadline) = (cluster.access(), host.now() + time * 3 / 4);
         let scopes = || match &request.scope {
             Some(scope) => vec![scope.clone()],
