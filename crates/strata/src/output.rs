@@ -92,6 +92,11 @@ pub fn count(number: u64, noun: &str) -> String {
     format!("{number} {noun}{ending}")
 }
 
+/// Formats a list of IDs with `separator` between them.
+pub fn ids(ids: &[u64], separator: &str) -> String {
+    Vec::from_iter(ids.iter().map(u64::to_string)).join(separator)
+}
+
 /// Formats a byte count in the largest unit for which the number is at least 1.
 pub fn bytes(count: u64) -> String {
     const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];

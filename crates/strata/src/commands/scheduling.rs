@@ -157,13 +157,12 @@ fn list(global: &Global, scheduling: &SchedulingResponse) -> Outcome {
             "age_ms": operator.age_ms,
         })
     };
-    let ids = |ids: &[u64]| Vec::from_iter(ids.iter().map(u64::to_string)).join(",");
     let row = |operator: &OperatorStatus| {
         vec![
             operator.region_id.to_string(),
             operator.reason.clone(),
-            ids(&operator.from_stores),
-            ids(&operator.to_stores),
+            output::ids(&operator.from_stores, ","),
+            output::ids(&operator.to_stores, ","),
             operator.step.clone(),
             format!("{} s", operator.age_ms / 1000),
         ]

@@ -21,7 +21,6 @@ pub fn show(global: &Global, reader: &DataDirReader) -> Outcome {
         "raft_engine": raft_engine,
     });
     output::print(global.format, &json, || {
-        let initial: Vec<_> = ident.initial_stores.iter().map(u64::to_string).collect();
         let admitted = if ident.admitted {
             ""
         } else {
@@ -31,7 +30,7 @@ pub fn show(global: &Global, reader: &DataDirReader) -> Outcome {
             "store {} of cluster {}{admitted}; initial stores {}; raft engine {raft_engine}",
             ident.store_id,
             ident.cluster_id,
-            initial.join(", ")
+            output::ids(&ident.initial_stores, ", ")
         )
     })
 }

@@ -31,7 +31,7 @@ pub async fn run(
     stores.sort_unstable();
     let json = json!({ "region_id": id, "stores": stores });
     output::print(global.format, &json, || {
-        let stores = Vec::from_iter(stores.iter().map(u64::to_string)).join(", ");
+        let stores = output::ids(&stores, ", ");
         format!("the stores of region {id} are now: {stores}")
     })
 }

@@ -279,8 +279,7 @@ fn fewer_replicas(removed: &[u64]) -> String {
     match removed {
         [id] => format!("store {id} was removed, and its regions have one fewer replica"),
         ids => {
-            let ids: Vec<String> = ids.iter().map(u64::to_string).collect();
-            let ids = ids.join(", ");
+            let ids = output::ids(ids, ", ");
             format!("stores {ids} were removed, and their regions have fewer replicas")
         }
     }

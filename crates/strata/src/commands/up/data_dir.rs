@@ -93,7 +93,6 @@ impl ClusterDir {
                 args.data_dir.display()
             )));
         }
-
         if let Some(nodes) = args.nodes.filter(|nodes| *nodes > existing) {
             cluster.joined = nodes - cluster.nodes;
             is_new = true;

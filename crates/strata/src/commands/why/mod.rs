@@ -207,11 +207,7 @@ async fn of_key(global: &Global, key: &[u8], args: &WhyArgs) -> Outcome {
             "region {}, led by node {}, with replicas on nodes {}{}",
             region.region.id,
             leader.store_id,
-            stores(&region)
-                .iter()
-                .map(u64::to_string)
-                .collect::<Vec<_>>()
-                .join(", "),
+            output::ids(&stores(&region), ", "),
             transactional.text(hex)
         );
         let rows = calls.iter().map(|call| {
