@@ -23,7 +23,7 @@ pub enum CommandError {
 /// The response to a command that was not refused.
 pub type Response = SystemResponse;
 
-fn request(body: Body) -> Bytes {
+pub(crate) fn request(body: Body) -> Bytes {
     SystemRequest { body: Some(body) }.encode_to_vec().into()
 }
 

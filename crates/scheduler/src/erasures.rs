@@ -11,9 +11,10 @@ use std::cmp::Reverse;
 use bytes::Bytes;
 use prost::Message;
 use strata_keys::{ends_before, prefix_end};
-use strata_proto::stratapb::{Erasure, ErasureList, SystemRequest, system_request::Body};
+use strata_proto::stratapb::{Erasure, ErasureList, system_request::Body};
 use strata_raftstore::{SystemView, SystemViewError};
 
+use crate::command::request;
 use crate::records::{ERASURES_KEY, ERASURES_SINCE_KEY, read_number};
 
 /// Maximum size of the encoded list. Above it, old records with nearby keys are merged.
@@ -24,15 +25,13 @@ const KEY_BYTES_MAX: usize = 256;
 /// Builds a command that records an erasure. Requires
 /// [`ERASURE_LEVEL`](strata_raftstore::ERASURE_LEVEL).
 pub fn record_erasure(erasure: Erasure) -> Bytes {
-    let body = Some(Body::RecordErasure(shortened(erasure)));
-    SystemRequest { body }.encode_to_vec().into()
+    request(Body::RecordErasure(shortened(erasure)))
 }
 
 /// Builds a command that declares all erasures after `timestamp` recorded. Only the first such
 /// command has an effect. Requires [`ERASURE_LEVEL`](strata_raftstore::ERASURE_LEVEL).
 pub fn begin_erasures(timestamp: u64) -> Bytes {
-    let body = Some(Body::BeginErasures(timestamp));
-    SystemRequest { body }.encode_to_vec().into()
+    request(Body::BeginErasures(timestamp))
 }
 
 /// Reads the timestamp that [`begin_erasures`] has set.

@@ -7,11 +7,12 @@
 use bytes::Bytes;
 use prost::Message;
 use strata_proto::stratapb::{
-    GcState, ServiceSafePoint, SystemRequest, UpdateGc, system_request::Body, update_gc::Change,
+    GcState, ServiceSafePoint, UpdateGc, system_request::Body, update_gc::Change,
 };
 use strata_raftstore::{SystemView, SystemViewError};
 
 use crate::backups;
+use crate::command::request;
 use crate::records::GC_KEY;
 
 /// Maximum number of service safe points.
@@ -21,8 +22,7 @@ const SERVICE_ID_BYTES_MAX: usize = 256;
 
 /// Builds a command that updates the GC state. The response contains the resulting state.
 pub fn update_gc(update: UpdateGc) -> Bytes {
-    let body = Some(Body::UpdateGc(update));
-    SystemRequest { body }.encode_to_vec().into()
+    request(Body::UpdateGc(update))
 }
 
 /// Reads the GC state. It may list services that have expired.

@@ -10,11 +10,12 @@ use prost::Message;
 use strata_keys::is_before;
 use strata_proto::stratapb::update_restore::Action;
 use strata_proto::stratapb::{
-    FeedRange, RestoreList, RestoreMarker, ScopedRestore, SystemRequest, SystemResponse,
-    UpdateRestore, UpdateRestores, system_request::Body,
+    FeedRange, RestoreList, RestoreMarker, ScopedRestore, SystemResponse, UpdateRestore,
+    UpdateRestores, system_request::Body,
 };
 use strata_raftstore::{SystemView, SystemViewError, SystemWrites};
 
+use crate::command::request;
 use crate::records::{RESTORE_KEY, SCOPED_RESTORES_KEY, read_restores};
 
 /// Maximum number of incomplete restores.
@@ -35,14 +36,12 @@ pub fn is_undo(restore: &ScopedRestore) -> bool {
 /// Builds a command that updates the marker. Requires
 /// [`RESTORE_LEVEL`](strata_raftstore::RESTORE_LEVEL).
 pub fn update_restore(update: UpdateRestore) -> Bytes {
-    let body = Some(Body::UpdateRestore(update));
-    SystemRequest { body }.encode_to_vec().into()
+    request(Body::UpdateRestore(update))
 }
 
 /// Like [`update_restore`]. Requires [`SCOPED_RESTORE_LEVEL`](strata_raftstore::SCOPED_RESTORE_LEVEL).
 pub fn update_restores(update: UpdateRestores) -> Bytes {
-    let body = Some(Body::UpdateRestores(update));
-    SystemRequest { body }.encode_to_vec().into()
+    request(Body::UpdateRestores(update))
 }
 
 /// Returns whether two lists of ranges share a key. An empty list stands for all keys.
