@@ -6,7 +6,7 @@ use prost::Message;
 use strata_proto::stratapb::{ClockReading, ClockRecord};
 use strata_raftstore::{SystemView, SystemViewError};
 
-use crate::records::CLOCK_KEY;
+use crate::records::{CLOCK_KEY, read_record};
 
 /// Number of readings that are kept. Earlier timestamps count as equal to the wall clock.
 const READINGS_MAX: usize = 1024;
@@ -16,9 +16,8 @@ const READINGS_MAX: usize = 1024;
 /// # Errors
 /// The view failed, or the record is corrupt.
 pub fn read_clock_record(view: &dyn SystemView) -> Result<Vec<ClockReading>, SystemViewError> {
-    let record = ClockRecord::decode(view.get(CLOCK_KEY)?.unwrap_or_default());
-    let corrupt = |error| SystemViewError(format!("the record of clock readings: {error}"));
-    Ok(record.map_err(corrupt)?.readings)
+    let record: Option<ClockRecord> = read_record(view, CLOCK_KEY, "the record of clock readings")?;
+    Ok(record.unwrap_or_default().readings)
 }
 
 /// Returns the encoded record with one more reading.

@@ -8,7 +8,7 @@ use prost::Message;
 use strata_proto::stratapb::{Era, EraList, ErasRequest, ErasResponse};
 use strata_raftstore::{SystemView, SystemViewError, SystemWrites};
 
-use crate::records::{ERAS_KEY, NAMING_ERAS_KEY, TIMESTAMP_KEY, read_number};
+use crate::records::{ERAS_KEY, NAMING_ERAS_KEY, TIMESTAMP_KEY, read_number, read_record};
 
 /// Number of eras that are kept. A position from an earlier one counts as part of another history.
 const ERAS_MAX: usize = 1024;
@@ -17,8 +17,7 @@ const ERAS_MAX: usize = 1024;
 const NAMING_ERAS_MAX: usize = 16_384;
 
 fn read_list(view: &dyn SystemView, key: &[u8]) -> Result<Option<EraList>, SystemViewError> {
-    let list = view.get(key)?.map(EraList::decode).transpose();
-    list.map_err(|error| SystemViewError(format!("the record of eras: {error}")))
+    read_record(view, key, "the record of eras")
 }
 
 fn read(view: &dyn SystemView) -> Result<Vec<Era>, SystemViewError> {

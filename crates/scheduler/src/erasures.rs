@@ -15,7 +15,7 @@ use strata_proto::stratapb::{Erasure, ErasureList, system_request::Body};
 use strata_raftstore::{SystemView, SystemViewError};
 
 use crate::command::request;
-use crate::records::{ERASURES_KEY, ERASURES_SINCE_KEY, read_number};
+use crate::records::{ERASURES_KEY, ERASURES_SINCE_KEY, read_number, read_record};
 
 /// Maximum size of the encoded list. Above it, old records with nearby keys are merged.
 const LIST_BYTES_MAX: usize = 64 << 10;
@@ -47,8 +47,7 @@ pub fn read_erasures_since(view: &dyn SystemView) -> Result<Option<u64>, SystemV
 /// # Errors
 /// The view failed, or the record is corrupt.
 pub fn read_erasures(view: &dyn SystemView) -> Result<ErasureList, SystemViewError> {
-    ErasureList::decode(view.get(ERASURES_KEY)?.unwrap_or_default())
-        .map_err(|error| SystemViewError(format!("the record of erasures: {error}")))
+    Ok(read_record(view, ERASURES_KEY, "the record of erasures")?.unwrap_or_default())
 }
 
 /// Widens a range until its keys have at most [`KEY_BYTES_MAX`] bytes.

@@ -5,7 +5,6 @@
 //! * The transaction safe point never passes a service safe point that has not expired.
 
 use bytes::Bytes;
-use prost::Message;
 use strata_proto::stratapb::{
     GcState, ServiceSafePoint, UpdateGc, system_request::Body, update_gc::Change,
 };
@@ -13,7 +12,7 @@ use strata_raftstore::{SystemView, SystemViewError};
 
 use crate::backups;
 use crate::command::request;
-use crate::records::GC_KEY;
+use crate::records::{GC_KEY, read_record};
 
 /// Maximum number of service safe points.
 const SERVICES_MAX: usize = 256;
@@ -30,8 +29,7 @@ pub fn update_gc(update: UpdateGc) -> Bytes {
 /// # Errors
 /// The view failed, or the record is corrupt.
 pub fn read_gc_state(view: &dyn SystemView) -> Result<GcState, SystemViewError> {
-    GcState::decode(view.get(GC_KEY)?.unwrap_or_default())
-        .map_err(|error| SystemViewError(format!("the GC state: {error}")))
+    Ok(read_record(view, GC_KEY, "the GC state")?.unwrap_or_default())
 }
 
 /// Returns the state after a change, or the reason why the change is refused.

@@ -87,6 +87,16 @@ fn id_key(prefix: u8, id: u64) -> Bytes {
     key.into()
 }
 
+/// Reads the message that is stored under `key`. If it is malformed, the error begins with `what`.
+pub(crate) fn read_record<M: Message + Default>(
+    view: &dyn SystemView,
+    key: &[u8],
+    what: &str,
+) -> Result<Option<M>, SystemViewError> {
+    let record = view.get(key)?.map(M::decode).transpose();
+    record.map_err(|error| SystemViewError(format!("{what}: {error}")))
+}
+
 /// Reads a numeric record. Returns `None` if it does not exist.
 pub(crate) fn read_number(
     view: &dyn SystemView,
@@ -146,10 +156,9 @@ impl SystemState {
 }
 
 fn read_leader_zones(view: &dyn SystemView) -> Result<Vec<String>, SystemViewError> {
-    let record = LeaderZones::decode(view.get(LEADER_ZONES_KEY)?.unwrap_or_default());
-    record
-        .map(|record| record.zones)
-        .map_err(|error| SystemViewError(format!("cannot decode the leader zones: {error}")))
+    let record: Option<LeaderZones> =
+        read_record(view, LEADER_ZONES_KEY, "cannot decode the leader zones")?;
+    Ok(record.unwrap_or_default().zones)
 }
 
 /// Reads the API v1 mode, which may be undecided.
@@ -180,8 +189,7 @@ pub(crate) fn read_restores(view: &dyn SystemView) -> Result<Vec<ScopedRestore>,
 /// # Errors
 /// The view failed, or the record cannot be decoded.
 pub fn read_access(view: &dyn SystemView) -> Result<AccessPolicy, SystemViewError> {
-    let policy = AccessPolicy::decode(view.get(ACCESS_KEY)?.unwrap_or_default());
-    policy.map_err(|error| SystemViewError(format!("the access policy: {error}")))
+    Ok(read_record(view, ACCESS_KEY, "the access policy")?.unwrap_or_default())
 }
 
 /// Reads the switch for the HTTP API, which is off until it is first set.
@@ -189,13 +197,11 @@ pub fn read_access(view: &dyn SystemView) -> Result<AccessPolicy, SystemViewErro
 /// # Errors
 /// The view failed, or the record cannot be decoded.
 pub fn read_http_api(view: &dyn SystemView) -> Result<HttpApiSwitch, SystemViewError> {
-    let switch = HttpApiSwitch::decode(view.get(HTTP_API_KEY)?.unwrap_or_default());
-    switch.map_err(|error| SystemViewError(format!("the switch for the HTTP API: {error}")))
+    Ok(read_record(view, HTTP_API_KEY, "the switch for the HTTP API")?.unwrap_or_default())
 }
 
 pub(crate) fn read_store_list(view: &dyn SystemView) -> Result<Option<StoreList>, SystemViewError> {
-    let list = view.get(STORE_LIST_KEY)?.map(StoreList::decode).transpose();
-    list.map_err(|error| SystemViewError(format!("the store list: {error}")))
+    read_record(view, STORE_LIST_KEY, "the store list")
 }
 
 fn load_stores(view: &dyn SystemView) -> Result<BTreeMap<u64, Store>, SystemViewError> {
