@@ -140,7 +140,6 @@ impl RegionDirectory {
     /// Returns false if the end key is empty. That is the case for the last region, and for a peer
     /// that does not know its range yet.
     pub(crate) fn is_dead(&self, region: &Region) -> bool {
-        let version = |region: &Region| region.region_epoch.unwrap_or_default().version;
         !region.end_key.is_empty()
             && version(region) > 0
             && (self.find_before(&region.end_key))
@@ -221,7 +220,7 @@ impl RegionDirectory {
             if other.id == region.id {
                 continue;
             }
-            if other.region_epoch.unwrap_or_default().version >= epoch.version {
+            if version(other) >= epoch.version {
                 return Err(ReportRefused::Overlaps {
                     region_id: region.id,
                     other_id: other.id,
@@ -282,7 +281,6 @@ impl RegionDirectory {
         let first = overlapped.first().map(|other| other.start_key.clone());
         let end = self.find(&region.end_key).map(|_| region.end_key.clone());
         for other in overlapped {
-            let version = |region: &Region| region.region_epoch.unwrap_or_default().version;
             assert!(
                 other.id == region.id || version(&other) < version(&region),
                 "{region:?} would replace {other:?}, which is not older"
@@ -403,6 +401,11 @@ fn well_formed_epoch(region: &Region) -> Result<RegionEpoch, ReportRefused> {
         }
         _ => Err(ReportRefused::Malformed(region.id)),
     }
+}
+
+/// Returns the version of a region's epoch, which grows with each split and merge.
+pub(crate) fn version(region: &Region) -> u64 {
+    region.region_epoch.unwrap_or_default().version
 }
 
 #[cfg(test)]

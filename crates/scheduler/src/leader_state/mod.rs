@@ -300,10 +300,7 @@ impl LeaderState {
             .as_ref()
             .filter(|_| inquiry.leader.is_none())?;
         let peer = inquiry.down_peers.first()?.peer?;
-        let known = match asked.id {
-            SYSTEM_REGION_ID => self.cluster.system.as_ref(),
-            id => self.cluster.directory.by_id(id),
-        }?;
+        let known = self.cluster.region(asked.id)?;
         let is_newer = known.region_epoch?.conf_ver > asked.region_epoch?.conf_ver;
         (is_newer && known.peers.iter().all(|member| member.id != peer.id)).then_some(StalePeer {
             region_id: known.id,

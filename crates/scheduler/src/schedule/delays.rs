@@ -32,7 +32,7 @@ pub(super) fn throttled_store(view: &View, plan: &Plan) -> Option<u64> {
 
 /// Returns the leader's store if the plan would copy wrong data from it.
 pub(super) fn odd_leader(view: &View, region: &RegionView, plan: &Plan) -> Option<u64> {
-    let copies = plan.to.iter().any(|to| region.voters().all(|id| id != *to));
+    let copies = plan.to.iter().any(|to| !region.has_voter(*to));
     (copies && view.store(region.leader).is_odd).then_some(region.leader)
 }
 

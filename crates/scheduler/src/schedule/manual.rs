@@ -105,22 +105,21 @@ fn plan(
     request: MovePeerRequest,
     failed: &[u64],
 ) -> Result<Option<Plan>, String> {
-    let votes = |store: u64| region.voters().any(|voter| voter == store);
     let from = request
         .from_store_id
         .filter(|from| region.peer_on(*from).is_some());
-    let to = request.to_store_id.filter(|to| !votes(*to));
+    let to = request.to_store_id.filter(|to| !region.has_voter(*to));
     let voters = region.voters().count();
     let has_extra = Some(voters) > view.wanted_voters(region);
     match (request.from_store_id, to) {
         (_, None) if from.is_none() => return Ok(None),
-        (Some(from), None) if votes(from) && !has_extra => {
+        (Some(from), None) if region.has_voter(from) && !has_extra => {
             return Err(match request.to_store_id {
                 Some(to) => format!("already has a replica on store {to}"),
                 None => "would have too few replicas: use `strata region move-peer`, or lower their number with `strata cluster set replicas`".into(),
             });
         }
-        (Some(from), Some(_)) if !votes(from) => {
+        (Some(from), Some(_)) if !region.has_voter(from) => {
             return Err(format!("has no replica on store {from}"));
         }
         // Refuse to grow from one voter to two: a quorum would then need both, which doubles the

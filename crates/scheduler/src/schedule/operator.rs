@@ -439,9 +439,7 @@ fn steps_of(region: &RegionView, plan: &Plan) -> VecDeque<Step> {
         .map(Step::AddLearner)
         .collect();
     let mut promote = plan.to.clone();
-    let mut demote = plan
-        .from
-        .filter(|from| region.voters().any(|voter| voter == *from));
+    let mut demote = plan.from.filter(|from| region.has_voter(*from));
     if planted!(RemovedBeforeAdded) && demote.is_some() {
         steps.push_front(Step::ChangeVoters {
             promote: Vec::new(),

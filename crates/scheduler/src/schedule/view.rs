@@ -140,6 +140,11 @@ impl<'a> RegionView<'a> {
             .map(|peer| peer.store_id)
     }
 
+    /// Returns whether a store is among the [`voters`](Self::voters).
+    pub fn has_voter(&self, store_id: u64) -> bool {
+        self.voters().any(|id| id == store_id)
+    }
+
     pub fn learners(&self) -> impl Iterator<Item = u64> + use<'a> {
         self.region
             .peers
@@ -407,7 +412,7 @@ impl View {
                     store.load += region.load;
                     store.transfers_in += 1;
                 });
-            } else if region.voters().all(|voter| voter != to) {
+            } else if !region.has_voter(to) {
                 self.change(region.leader, |store| store.snapshots_out += 1);
                 self.change(to, |store| {
                     store.snapshots_in += 1;

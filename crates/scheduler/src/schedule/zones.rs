@@ -56,7 +56,7 @@ fn in_critical_zone<'a>(view: &'a View, region: &RegionView) -> Option<&'a Store
 fn can_be_safe(view: &View, region: &RegionView) -> bool {
     let usable = view.stores.iter().filter(|store| {
         let has_space = store.has_space_for(region) && store.has_headroom_for(region);
-        has_space || (store.stays && region.voters().any(|id| id == store.id))
+        has_space || (store.stays && region.has_voter(store.id))
     });
     let mut zones = BTreeMap::<_, usize>::new();
     for store in usable {

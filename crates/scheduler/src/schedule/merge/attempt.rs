@@ -23,6 +23,7 @@ use strata_proto::stratapb::merge_command::Step;
 use strata_proto::stratapb::{MergeAttempt, MergeCommand, MergeStatus, RegionStep};
 
 use crate::cluster_state::ClusterState;
+use crate::directory::version;
 use crate::schedule::operator::Progress;
 
 /// An attempt is abandoned after this time, unless its source is sealed.
@@ -54,7 +55,7 @@ impl Attempt {
             source_id: source.id,
             source_epoch: source.region_epoch,
             target_id: target.id,
-            target_version: target.region_epoch.unwrap_or_default().version,
+            target_version: version(target),
         };
         Attempt {
             abandoned_at: now + ATTEMPT_TIME,
@@ -149,7 +150,6 @@ impl Attempt {
             });
         }
         let target = target.and_then(|report| report.region.as_ref());
-        let version = |region: &Region| region.region_epoch.unwrap_or_default().version;
         match (newer, target) {
             (Some(owner), _) if owner.id != self.id.source_id => Err(Progress::Done),
             // The target has absorbed the source, but the directory does not show the merge yet.

@@ -222,8 +222,7 @@ impl<'a> Pair<'a> {
     /// Returns whether the two regions are on the same stores, with a voter of each region on every
     /// one of those stores.
     fn is_gathered(&self) -> bool {
-        let votes = |region: &RegionView, store_id| region.voters().any(|id| id == store_id);
-        (self.stores()).all(|id| votes(&self.source, id) && votes(&self.target, id))
+        (self.stores()).all(|id| self.source.has_voter(id) && self.target.has_voter(id))
     }
 
     /// Returns whether the regions' reports are current, and all their replicas are up to date.

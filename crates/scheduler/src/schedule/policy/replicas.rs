@@ -29,7 +29,7 @@ pub(in crate::schedule) fn has_better_place(view: &View, region: &RegionView) ->
     region.voters().any(|id| {
         let staying = region.voters().filter(move |other| *other != id);
         let before = view.neighbours(view.store(id), staying.clone());
-        let mut others = targets(view).filter(|to| region.voters().all(|voter| voter != to.id));
+        let mut others = targets(view).filter(|to| !region.has_voter(to.id));
         before != [0; 3] && others.any(|to| view.neighbours(to, staying.clone()) < before)
     })
 }
