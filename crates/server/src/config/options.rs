@@ -76,16 +76,6 @@ pub enum NodeError {
     Restart,
 }
 
-impl NodeError {
-    /// Returns the process's exit code: 2 for an invalid command line, 3 for any other error.
-    pub fn exit_code(&self) -> u8 {
-        match self {
-            NodeError::Usage(_) => 2,
-            NodeError::Refused(_) | NodeError::Damaged(_) | NodeError::Restart => 3,
-        }
-    }
-}
-
 impl NodeOptions {
     /// Returns the address that is advertised to other nodes and clients.
     pub fn advertised(&self) -> &str {
@@ -268,6 +258,16 @@ pub(crate) fn check_address(what: &str, address: &str) -> Result<(), NodeError> 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    impl NodeError {
+        /// Returns the process's exit code: 2 for an invalid command line, 3 for any other error.
+        pub(crate) fn exit_code(&self) -> u8 {
+            match self {
+                NodeError::Usage(_) => 2,
+                NodeError::Refused(_) | NodeError::Damaged(_) | NodeError::Restart => 3,
+            }
+        }
+    }
 
     fn options(stores: u64) -> NodeOptions {
         NodeOptions {
