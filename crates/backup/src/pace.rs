@@ -32,6 +32,9 @@ pub trait Progress: Send + Sync {
     fn warn(&self, line: &str);
     /// Reports what the user needs to know if the command is killed.
     fn note(&self, _line: &str) {}
+    /// Reports what a script needs to continue after the command is killed. A person does not need
+    /// it, because repeating the command gives the same advice.
+    fn note_for_script(&self, _line: &str) {}
 }
 
 /// Reports nothing.

@@ -10,7 +10,6 @@ async fn paste(history: &str, index: usize) {
     let code = strata_tests::eventually_sync(line, || undo.exit_code().ok_or(())).await;
     let printed = std::fs::read_to_string(log.path()).unwrap();
     assert_eq!(code, 0, "{printed}");
-    assert!(!printed.contains("overwriting:"), "{printed}");
 }
 
 fn history(cluster: &Cluster, flags: &str) -> String {

@@ -86,9 +86,12 @@ async fn terminal_omits_lines_that_scripts_still_get() {
         format!("txn watch k --since {time} --until -0s"),
         format!("undo --yes --to {time}"),
     );
-    for (command, kept, omitted) in [
-        (watch, "second", "resolved"),
-        (undo, "take this back", "raw keys"),
+    // A script that was killed during an undo finds the time with which to resume in these notes.
+    let resume = format!("to repeat or resume this undo, use --to {time}");
+    let undo_notes = vec![&*resume, "overwriting: within gc.life-time, --at "];
+    for (command, kept, omitted, notes) in [
+        (watch, "second", "resolved", vec![]),
+        (undo, "take this back", "raw keys", undo_notes),
     ] {
         let (code, shown) = shown_on_terminal(&cluster, &command, "");
         assert!(
@@ -97,10 +100,12 @@ async fn terminal_omits_lines_that_scripts_still_get() {
         );
         put("second");
         let piped = run(&cluster, &command, "").expect(0);
-        assert!(
-            piped.stdout.contains(omitted) && piped.stderr.is_empty(),
-            "{piped:?}"
-        );
+        assert!(piped.stdout.contains(omitted), "{piped:?}");
+        assert_eq!(piped.stderr.lines().count(), notes.len(), "{piped:?}");
+        for note in notes {
+            assert!(piped.stderr.contains(note), "{piped:?}");
+            assert!(!shown.contains(note), "{shown}");
+        }
     }
 }
 

@@ -216,13 +216,16 @@ pub(super) async fn overwrite_from(
         }
         access::change_keyspaces(&cluster, &keyspaces.before, progress).await?;
         let had_undo = has_history && can_undo(&cluster, &part, undo_timestamp, progress).await?;
-        // Tell the user at which timestamp the overwritten keys can still be read. An undo needs no
-        // such note: it prints that timestamp with its result, and if it is interrupted, its
-        // restore marker has it.
-        if had_undo && run != Run::Undo {
-            progress.note(&format!(
+        // Tell the user at which timestamp the overwritten keys can still be read. An undo prints
+        // that timestamp with its result, so a person would read it twice.
+        if had_undo {
+            let line = format!(
                 "overwriting: within gc.life-time, --at {undo_timestamp} reads the transactional keys as they were before"
-            ));
+            );
+            match run {
+                Run::Undo => progress.note_for_script(&line),
+                _ => progress.note(&line),
+            }
         }
         done.differences = pass(Stage::Writing, Mode::Write(&marker)).await?;
         let remaining = pass(Stage::Comparing, Mode::Confirm).await?;

@@ -115,6 +115,10 @@ pub async fn undo(
         if !confirm(&planned).await {
             return Ok(planned);
         }
+        options.progress.note_for_script(&format!(
+            "returning to {}: to repeat or resume this undo, use --to {timestamp}",
+            date(timestamp)
+        ));
         // The ID names the holds of a run, whose releases may still be in flight.
         options.run_id = !run_id;
         let done = overwrite_from(client, &file, &options, Run::Undo).await?;

@@ -10,7 +10,7 @@ use strata_backup::{
 use strata_client::txn::past;
 
 use crate::commands::scheduling::api_v1_name;
-use crate::{output, progress, text};
+use crate::{confirm, output, progress, text};
 
 /// Maximum number of missing ranges in the text output. The JSON output lists all of them.
 const RANGES_SHOWN_MAX: usize = 20;
@@ -52,6 +52,12 @@ impl Progress for StageBar {
     fn note(&self, line: &str) {
         self.clear();
         output::note(line);
+    }
+
+    fn note_for_script(&self, line: &str) {
+        if !confirm::is_interactive() {
+            self.note(line);
+        }
     }
 
     fn advance(&self, bytes: u64) {
