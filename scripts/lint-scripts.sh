@@ -5,7 +5,7 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 
 python_files=(scripts/bench/{*,*/__init__,harness/{go_load,run},instructions/access_cost}.py
-    scripts/bench/parts/{data,follow,http_api,large_txn,network,regions,release,scaling,scheduling,txn}.py
+    scripts/bench/parts/{builds,data,follow,http_api,large_txn,network,regions,release,scaling,scheduling,txn}.py
     scripts/containers/*.py tests/clients/python/{transactions,transfer,transfer_unknown}.py)
 # mypy checks these separately, because both lists have a module named transfer.
 http_files=(examples/http/*.py tests/http_api/*.py tests/clients/openapi/main.py)

@@ -23,6 +23,7 @@ from bench.harness.go_load import Row
 from bench.harness.run import Run, prepared
 from bench.parts import (
     basic,
+    builds,
     data,
     follow,
     http_api,
@@ -91,6 +92,7 @@ PARTS = {
     "gets": scenario(release.cached_gets),
     "uncached-gets": scenario(release.uncached_gets),
     "large-txn": scenario(large_txn.large_transactions),
+    "builds": scenario(builds.compare, ""),
     "sleep": scenario(regions.sleeping),
     "merges": scenario(regions.merges),
     **{name: scenario(measure) for name, measure in follow.PARTS.items()},

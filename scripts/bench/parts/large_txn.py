@@ -7,11 +7,11 @@ from bench.harness.go_load import measure
 from bench.harness.run import Run
 from bench.parts.release import (
     FILL_SECONDS_MAX,
-    Turns,
     alternate,
     both_builds,
     compared,
     dataset,
+    fill_in_turns,
     restart,
     server_cpu_us,
 )
@@ -96,14 +96,7 @@ def large_transactions(run: Run) -> list[str]:
     with both_builds(run, ONE_REGION) as clusters:
         for cluster in clusters.values():
             spread(cluster)
-        fills: Turns = {build: [] for build in clusters}
-        for turn in range(LOAD_TURNS):
-            for build in sorted(clusters, reverse=turn % 2 == 1):
-                cluster, part = clusters[build], ("-parts", str(LOAD_TURNS), "-part", str(turn))
-                fills[build].append(measure(cluster, "fill", 16, FILL_SECONDS_MAX, cluster.endpoints(), *flags, *part))
-        for cluster in clusters.values():
-            cluster.wait_until_quiet()
-        loads = {LOAD: fills}
+        loads = {LOAD: fill_in_turns(clusters, LOAD_TURNS, flags)}
         for name, (kind, clients, more) in later_loads(run).items():
             loads[name] = alternate(run, clusters, kind, clients, *more)
         steady = steady_transfers(run, clusters["this"])

@@ -147,8 +147,9 @@ def large(run: Run, full: int = 20) -> list[str]:
 
 
 @contextlib.contextmanager
-def both_builds(run: Run, environment: dict[str, str]) -> Iterator[dict[str, Strata]]:
-    """A running cluster of each build."""
+def both_builds(run: Run, environment: dict[str, str],
+                others: dict[str, str] | None = None) -> Iterator[dict[str, Strata]]:
+    """A running cluster of the latest release, of this build, and of the `others`."""
     def create(folder: pathlib.Path, program: str, offset: int) -> Strata:
         cluster = Strata(folder, environment=environment, program=program)
         cluster.port += offset
@@ -157,7 +158,7 @@ def both_builds(run: Run, environment: dict[str, str]) -> Iterator[dict[str, Str
     with contextlib.ExitStack() as stack:
         yield {build: stack.enter_context(
                    fresh(run.folder, functools.partial(create, program=program, offset=NODES * at)))
-               for at, (build, program) in enumerate(programs().items())}
+               for at, (build, program) in enumerate((programs() | (others or {})).items())}
 
 
 def warm_page_cache(cluster: Strata) -> None:
@@ -168,15 +169,33 @@ def warm_page_cache(cluster: Strata) -> None:
                 pass
 
 
-def alternate(run: Run, clusters: dict[str, Strata], kind: str, clients: int, *flags: str) -> Turns:
-    """Runs a load in short turns, because the machine's speed changes within a minute."""
+def in_turns(clusters: dict[str, Strata], count: int, work: Callable[[Strata, int], Row]) -> Turns:
+    """Measures the builds in short turns, because the machine's speed changes within a minute."""
     turns: Turns = {build: [] for build in clusters}
-    for turn in range(run.seconds):
+    for turn in range(count):
         for build in sorted(clusters, reverse=turn % 2 == 1):
-            cluster = clusters[build]
-            if kind in ("read", "scan"):
-                warm_page_cache(cluster)
-            turns[build].append(measure(cluster, kind, clients, TURN_SECONDS, cluster.endpoints(), *flags))
+            turns[build].append(work(clusters[build], turn))
+    return turns
+
+
+def alternate(run: Run, clusters: dict[str, Strata], kind: str, clients: int, *flags: str) -> Turns:
+    def load(cluster: Strata, _: int) -> Row:
+        if kind in ("read", "scan"):
+            warm_page_cache(cluster)
+        return measure(cluster, kind, clients, TURN_SECONDS, cluster.endpoints(), *flags)
+
+    return in_turns(clusters, run.seconds, load)
+
+
+def fill_in_turns(clusters: dict[str, Strata], count: int, flags: tuple[str, ...]) -> Turns:
+    """Writes a part of a dataset in each turn, and then waits for the compactions."""
+    def load(cluster: Strata, turn: int) -> Row:
+        part = ("-parts", str(count), "-part", str(turn))
+        return measure(cluster, "fill", 16, FILL_SECONDS_MAX, cluster.endpoints(), *flags, *part)
+
+    turns = in_turns(clusters, count, load)
+    for cluster in clusters.values():
+        cluster.wait_until_quiet()
     return turns
 
 
