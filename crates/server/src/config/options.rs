@@ -259,16 +259,6 @@ pub(crate) fn check_address(what: &str, address: &str) -> Result<(), NodeError> 
 mod tests {
     use super::*;
 
-    impl NodeError {
-        /// Returns the process's exit code: 2 for an invalid command line, 3 for any other error.
-        pub(crate) fn exit_code(&self) -> u8 {
-            match self {
-                NodeError::Usage(_) => 2,
-                NodeError::Refused(_) | NodeError::Damaged(_) | NodeError::Restart => 3,
-            }
-        }
-    }
-
     fn options(stores: u64) -> NodeOptions {
         NodeOptions {
             id: 1,
@@ -301,11 +291,11 @@ mod tests {
         assert_eq!(given.replica_count(), Ok(5));
         for wrong in [0, 2, 4, 7] {
             given.replicas = Some(wrong);
-            assert_eq!(given.check().unwrap_err().exit_code(), 2, "{wrong}");
+            assert!(matches!(given.check(), Err(NodeError::Usage(_))), "{wrong}");
         }
         let mut few = options(1);
         few.replicas = Some(3);
-        assert_eq!(few.check().unwrap_err().exit_code(), 2);
+        assert!(matches!(few.check(), Err(NodeError::Usage(_))));
     }
 
     #[test]

@@ -78,7 +78,7 @@ const CERTIFICATE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// has no `/api`.
 ///
 /// # Errors
-/// A [`NodeError`], which provides the exit code and a one-line message for standard error.
+/// A [`NodeError`], with a one-line message for standard error.
 pub async fn run(
     options: NodeOptions,
     new_api: Option<NewApi>,

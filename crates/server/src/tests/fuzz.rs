@@ -12,7 +12,7 @@ use strata_proto::raft_serverpb::RaftMessage;
 use strata_proto::stratapb::{RawSpace, data_command::Body};
 use tonic::metadata::MetadataMap;
 
-use crate::config::options::NodeOptions;
+use crate::config::options::{NodeError, NodeOptions};
 use crate::config::{Config, ConfigError, KEYS, Setting, Size, environment_variable};
 use crate::rpc::deadline::{grpc_timeout, request_time};
 use crate::tikv::{convert, raw_calls::RawCall};
@@ -204,7 +204,7 @@ fn fuzz_command_line_addresses() {
                     ));
                 }
             }
-            Err(error) => assert_eq!(error.exit_code(), 2, "{error}"),
+            Err(error) => assert!(matches!(error, NodeError::Usage(_)), "{error}"),
         }
     });
 }

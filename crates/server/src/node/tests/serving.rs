@@ -342,7 +342,7 @@ async fn port_in_use_is_reported_in_one_line() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let error = listener::bind(&address).await.unwrap_err();
-    assert_eq!(error.exit_code(), 3);
+    assert!(matches!(error, NodeError::Refused(_)), "{error}");
     assert!(error.to_string().contains("in use by another process"));
     assert!(!error.to_string().contains('\n'));
 }
