@@ -25,6 +25,7 @@ from bench.parts.release import (
     in_turns,
     load_both,
     server_cpu_us,
+    with_quartiles,
 )
 from bench.parts.snapshots import RECOVERY_KEYS_AGAIN, come_back, dead_follower
 from bench.report.bounds import median_of
@@ -32,7 +33,7 @@ from bench.report.markdown import table
 
 SETTINGS = ONE_REGION | {"STRATA_STORAGE_BLOCK_CACHE_SIZE": "128MiB"}
 # The turns of work that needs a long preparation.
-FEW_TURNS = 3
+FEW_TURNS = 4
 # Small values that fit in the memtables, so that a restart must replay them.
 REPLAYED = dataset("random", 200, 20_000_000)
 
@@ -59,6 +60,7 @@ def recovery(cluster: Strata, _: int) -> Row:
             cluster.start(node)
         wait_for("the restart", lambda: all(http(cluster.port + node - 1, "/readyz") for node in cluster.processes))
 
+    place_leaders(cluster)
     measure(cluster, "fill", 16, FILL_SECONDS_MAX, cluster.endpoints(), *REPLAYED)
     for node in cluster.processes:
         cluster.kill(node)
@@ -68,6 +70,7 @@ def recovery(cluster: Strata, _: int) -> Row:
 
 
 def catch_up(cluster: Strata, _: int) -> Row:
+    place_leaders(cluster)
     place = dead_follower(cluster, RECOVERY_KEYS_AGAIN)
     row = timed(cluster, lambda: come_back(cluster, place))
     cluster.wait_until_quiet()
@@ -86,12 +89,8 @@ def raw_loads(run: Run, clusters: dict[str, Strata]) -> Works:
             "load of 4 KiB values, 16 clients": fill_in_turns(clusters, run.seconds, large)}
 
 
-def transactional_loads(run: Run, clusters: dict[str, Strata]) -> Works:
-    for cluster in clusters.values():
-        spread(cluster)
-    flags = dataset("transactional", VALUE_BYTES, VALUE_BYTES * run.pick(1_000_000, 50_000))
-    return {"transactional load, 16 clients": fill_in_turns(clusters, run.seconds, flags),
-            "transactional gets, 64 clients": alternate(run, clusters, "read", 64, *flags),
+def transactional_loads(run: Run, clusters: dict[str, Strata], flags: tuple[str, ...]) -> Works:
+    return {"transactional gets, 64 clients": alternate(run, clusters, "read", 64, *flags),
             "transactional scans, 16 clients": alternate(run, clusters, "scan", 16, *flags),
             "file creations, 8 clients": alternate(run, clusters, "create", 8),
             **{f"{kind} transfers, 64 clients": alternate(run, clusters, kind, 64, "-prefix", PREFIX)
@@ -100,17 +99,17 @@ def transactional_loads(run: Run, clusters: dict[str, Strata]) -> Works:
 
 
 def ratios(works: Works, own: dict[str, Callable[[Row], str]]) -> list[str]:
-    """The figures of this build's median turn, and its median ratios to the neighbouring turns of the others."""
+    """The figures of this build's median turn, and its ratios to the same turns of the others."""
     figures = {"rate": operator.itemgetter("ops_per_second"), "CPU": server_cpu_us}
     others = [build for build in next(iter(works.values())) if build != "this"]
     columns = [(name, build) for build in others for name in figures]
     rows, found = [], []
     for work, turns in works.items():
-        found.append([statistics.median(figures[name](ours) / figures[name](theirs)
-                                        for ours, theirs in zip(turns["this"], turns[build]))
-                      for name, build in columns])
+        cells = [[figures[name](ours) / figures[name](theirs) for ours, theirs in zip(turns["this"], turns[build])]
+                 for name, build in columns]
+        found.append([statistics.median(cell) for cell in cells])
         median = median_of(turns["this"], figures["rate"])
-        rows.append([work, *(show(median) for show in own.values()), *(f"{ratio:.2f}" for ratio in found[-1])])
+        rows.append([work, *(show(median) for show in own.values()), *map(with_quartiles, cells)])
     means = (f"{statistics.geometric_mean(column):.2f}" for column in zip(*found))
     return table(["work", *own, *(f"{name} to {build}" for name, build in columns)],
                  [*rows, ["geometric mean", *("" for _ in own), *means]])
@@ -122,8 +121,13 @@ def compare(run: Run) -> list[str]:
     with both_builds(run, SETTINGS, others) as clusters:
         loads = raw_loads(run, clusters)
     with both_builds(run, SETTINGS, others) as clusters:
-        loads |= transactional_loads(run, clusters)
+        for cluster in clusters.values():
+            spread(cluster)
+        flags = dataset("transactional", VALUE_BYTES, VALUE_BYTES * run.pick(1_000_000, 50_000))
+        loads["transactional load, 16 clients"] = fill_in_turns(clusters, run.seconds, flags)
+        # The later loads write more keys in a faster build.
         rare = {"backup of the transactional keys": in_turns(clusters, few, backup)}
+        loads |= transactional_loads(run, clusters, flags)
     with both_builds(run, SETTINGS | {"STRATA_SNAPSHOT_RATE_LIMIT": "0B"}, others) as clusters:
         rare["catch-up by a snapshot of 256 MiB"] = in_turns(clusters, few, catch_up)
         rare["restart of all nodes after `kill -9`"] = in_turns(clusters, few, recovery)

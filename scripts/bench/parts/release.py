@@ -172,8 +172,10 @@ def warm_page_cache(cluster: Strata) -> None:
 def in_turns(clusters: dict[str, Strata], count: int, work: Callable[[Strata, int], Row]) -> Turns:
     """Measures the builds in short turns, because the machine's speed changes within a minute."""
     turns: Turns = {build: [] for build in clusters}
+    builds = list(clusters)
     for turn in range(count):
-        for build in sorted(clusters, reverse=turn % 2 == 1):
+        first = turn % len(builds)
+        for build in builds[first:] + builds[:first]:
             turns[build].append(work(clusters[build], turn))
     return turns
 
@@ -188,19 +190,24 @@ def alternate(run: Run, clusters: dict[str, Strata], kind: str, clients: int, *f
 
 
 def fill_in_turns(clusters: dict[str, Strata], count: int, flags: tuple[str, ...]) -> Turns:
-    """Writes a part of a dataset in each turn, and then waits for the compactions."""
+    """Writes a part of a dataset in each turn."""
     def load(cluster: Strata, turn: int) -> Row:
         part = ("-parts", str(count), "-part", str(turn))
-        return measure(cluster, "fill", 16, FILL_SECONDS_MAX, cluster.endpoints(), *flags, *part)
-
-    turns = in_turns(clusters, count, load)
-    for cluster in clusters.values():
+        row = measure(cluster, "fill", 16, FILL_SECONDS_MAX, cluster.endpoints(), *flags, *part)
+        # Otherwise, this build's compactions would slow down the turn of the next.
         cluster.wait_until_quiet()
-    return turns
+        return row
+
+    return in_turns(clusters, count, load)
 
 
 def server_cpu_us(row: Row) -> float:
     return sum(row["counts"].get(f"{mode} CPU us", 0) for mode in ("user", "kernel"))
+
+
+def with_quartiles(ratios: list[float]) -> str:
+    ratios, quarter = sorted(ratios), len(ratios) // 4
+    return f"{statistics.median(ratios):.2f} ({ratios[quarter]:.2f} to {ratios[-1 - quarter]:.2f})"
 
 
 def compared(loads: dict[str, Turns], more: dict[str, Callable[[Row], float]]) -> list[str]:
@@ -215,10 +222,8 @@ def compared(loads: dict[str, Turns], more: dict[str, Callable[[Row], float]]) -
 
     rate, lines = operator.itemgetter("ops_per_second"), []
     for name, turns in loads.items():
-        ratios = sorted(rate(new) / rate(old) for old, new in zip(turns[RELEASE], turns["this"]))
-        quarter = len(ratios) // 4
-        lines.append([name, medians(turns, rate, 0),
-                      f"{statistics.median(ratios):.2f} ({ratios[quarter]:.2f} to {ratios[-1 - quarter]:.2f})",
+        ratios = [rate(new) / rate(old) for old, new in zip(turns[RELEASE], turns["this"])]
+        lines.append([name, medians(turns, rate, 0), with_quartiles(ratios),
                       *(medians(turns, figure, 1) for figure in columns.values())])
     return table(["workload", "per second", "ratio", *columns], lines)
 
