@@ -1,25 +1,24 @@
-"""Runs all recipes behind a proxy, while the node that serves the cache's watch fails.
+"""Runs all recipes behind a proxy, while the node that serves a watch fails.
 
 Each test needs its own three plaintext nodes. It prints `nemesis kill|freeze|cut N` or
 `nemesis heal`, and then waits for a line of input.
 """
 
+import json
 import random
 import threading
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import contextmanager
 from functools import partial
 from http.client import HTTPResponse
-from typing import Any
 
 import index
 import job_queue
-from bank import ACCOUNTS, Bank, Teller
+from bank import ACCOUNTS, Bank, Teller, check_total
 from election import lead
 from proxies import Http2, proxy
-from strata_http import Api, ApiError, Json, put
+from strata_http import TRANSIENT, Api, ApiError, Json, put
 from support import HANG_SECONDS, Client, equal, eventually
 from transfer import transfer
 
@@ -30,19 +29,42 @@ STEPS_PER_PHASE = 2
 SYMPTOMS = {"kill": "ConnectionRefusedError", "freeze": "TimeoutError", "cut": "'unavailable'"}
 
 
-class Watching(Api):
-    """Records which node serves its watch."""
+class Watching:
+    """Follows the accounts with a watch, and records which node serves it.
 
-    node = ""
+    The cache uses waiting reads instead, whose node is known only when they end.
+    """
 
-    @contextmanager
-    def open(self, method: str, path: str, body: Any, **query: str) -> Iterator[HTTPResponse]:
-        with super().open(method, path, body, **query) as response:
-            self.node = "http://" + response.headers["X-Upstream"].split()[-1]
+    def __init__(self, url: str) -> None:
+        self.api = Api(url)
+        self.node = ""
+        self.position = {"snapshot": "true"}
+        self.accounts: Json = {}
+
+    def follow(self, stopping: threading.Event) -> None:
+        while not stopping.wait(0.5):
             try:
-                yield response
-            finally:
-                self.node = ""
+                with self.api.open("GET", "watch", None, prefix="account-", **self.position) as stream:
+                    self.node = "http://" + stream.headers["X-Upstream"].split()[-1]
+                    self.read(stream, stopping)
+            except ApiError as error:
+                assert error.code in TRANSIENT, error
+            self.node = ""
+
+    def read(self, stream: HTTPResponse, stopping: threading.Event) -> None:
+        accounts = dict(self.accounts)
+        while not stopping.is_set() and (line := stream.readline()).endswith(b"\n"):
+            event = json.loads(line)
+            if event["type"] == "put":
+                # Each transfer raises the account's count, so no change is lost or repeated.
+                if before := accounts.get(event["key"]):
+                    equal(int(event["value"].split()[1]), int(before.split()[1]) + 1)
+                accounts[event["key"]] = event["value"]
+            elif event["type"] == "resolved":
+                check_total(accounts)
+                self.accounts, self.position = dict(accounts), {"since": event["version"]}
+            else:
+                raise ApiError({"code": "unavailable"} if event["type"] == "stalled" else event)
 
 
 class Recipes:
@@ -52,6 +74,7 @@ class Recipes:
         self.url = url
         self.bank = Bank(url, "bank/")
         self.http2 = Http2(url)
+        self.watching = Watching(url)
         self.steps: Counter[str] = Counter()
         self.workers: dict[str, Future[None]] = {}
         self.jobs: list[str] = []
@@ -74,6 +97,7 @@ class Recipes:
             "election": self.write_as_leader,
         }
         self.workers = {name: pool.submit(repeat, name, step) for name, step in steps.items()}
+        self.watcher = pool.submit(self.watching.follow, self.bank.stopping)
 
     def contend(self, name: str) -> None:
         self.bank.transfer(Teller(self.url), name, random.sample(ACCOUNTS[:5], 2))
@@ -104,21 +128,29 @@ class Recipes:
             equal(api.get("service/leader")[0]["value"], fence["token"])
             self.tokens.add(fence["token"])
 
-    def count(self, name: str) -> int:
+    def check_threads(self) -> None:
         equal(self.bank.watch_error, None)
-        for worker in self.workers.values():
+        for worker in (*self.workers.values(), self.watcher):
             if worker.done():
                 worker.result()
+
+    def count(self, name: str) -> int:
+        self.check_threads()
         return self.steps[name]
 
+    def followed(self) -> int:
+        """Returns the number of transfers that both the cache and the watch have."""
+        self.check_threads()
+        return min(transfers(self.bank.cache), transfers(self.watching.accounts))
+
     def progress(self) -> None:
-        """Waits until each recipe has run a whole step, and the cache has a new transfer."""
+        """Waits until each recipe has run a whole step, and the followers have a new transfer."""
         before, receipts = self.steps.copy(), len(self.bank.receipts)
         for name in self.workers:
             for step in range(STEPS_PER_PHASE):
                 eventually(partial(self.count, name), (before[name] + step).__lt__)
         # Each teller may have had one more transfer in flight.
-        eventually(lambda: transfers(self.bank.cache), lambda count: count > receipts + 2)
+        eventually(self.followed, lambda count: count > receipts + 2)
 
     def check(self, api: Client) -> None:
         self.bank.check(api)
@@ -157,8 +189,9 @@ def check(name: str, api: Client) -> None:
     funds += [put(account, "100 0") for account in ACCOUNTS]
     Api(api.urls[0]).write(check=[{"key": ACCOUNTS[0], "version": None}], put=funds)
     with proxy(name, api.urls) as url, ThreadPoolExecutor(16) as pool:
-        recipes, watching = Recipes(url), Watching(url)
-        threading.Thread(target=recipes.bank.watch, args=[watching], daemon=True).start()
+        recipes = Recipes(url)
+        watching = recipes.watching
+        threading.Thread(target=recipes.bank.watch, args=[Api(url)], daemon=True).start()
         recipes.start(pool)
         try:
             recipes.progress()
@@ -172,7 +205,7 @@ def check(name: str, api: Client) -> None:
                 recipes.progress()
         finally:
             recipes.bank.stopping.set()
-        for worker in recipes.workers.values():
+        for worker in (*recipes.workers.values(), recipes.watcher):
             worker.result()
         recipes.check(api)
     print(f"nemesis end after {dict(recipes.steps)}", flush=True)
