@@ -50,7 +50,7 @@ def timed(cluster: Strata, action: Callable[[], object]) -> Row:
 
 def backup(cluster: Strata, _: int) -> Row:
     words = [cluster.program, "--endpoints", cluster.endpoints(), "backup", "create", "-"]
-    return timed(cluster, lambda: subprocess.run(words, check=True, stdout=subprocess.DEVNULL))
+    return timed(cluster, lambda: subprocess.run(words, check=True, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL))
 
 
 def recovery(cluster: Strata, _: int) -> Row:
@@ -100,7 +100,7 @@ def transactional_loads(run: Run, clusters: dict[str, Strata], flags: tuple[str,
 
 def ratios(works: Works, own: dict[str, Callable[[Row], str]]) -> list[str]:
     """The figures of this build's median turn, and its ratios to the same turns of the others."""
-    figures = {"rate": operator.itemgetter("ops_per_second"), "CPU": server_cpu_us}
+    figures: dict[str, Callable[[Row], float]] = {"rate": operator.itemgetter("ops_per_second"), "CPU": server_cpu_us}
     others = [build for build in next(iter(works.values())) if build != "this"]
     columns = [(name, build) for build in others for name in figures]
     rows, found = [], []
