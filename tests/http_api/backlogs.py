@@ -120,9 +120,12 @@ def test_transaction_of_small_binary_values_reaches_every_watcher(api: Client) -
     with api.watch(f"prefix={api.prefix}") as running:
         next(running)
         api.strata("txn --keyspace DEFAULT --hex", script)
-        with api.watch(f"prefix={api.prefix}&since={since}") as resumed:
-            for stream in (resumed, running):
-                events = changes(stream, len(keys))
+        first = changes(running, 1)
+        # The running watch can now hold the memory that the resumed one needs, until it has been
+        # read or the node closes it. Both streams must therefore be read at the same time.
+        with api.watch(f"prefix={api.prefix}&since={since}") as resumed, ThreadPoolExecutor() as pool:
+            rest, again = pool.map(changes, (running, resumed), (len(keys) - 1, len(keys)))
+            for events in (first + rest, again):
                 equal([event.get("key", event) for event in events], keys)
                 equal(len({event["version"] for event in events}), 1)
                 assert all(event["value"] == {"hex": value} for event in events)
