@@ -200,7 +200,7 @@ def check(name: str, api: Client) -> None:
                 nemesis(f"{fault} {api.urls.index(node) + 1}")
                 eventually(partial(has_symptom, node, fault))
                 recipes.progress()
-                assert watching.node != node, "the failed node still serves the watch"
+                assert eventually(lambda: watching.node) != node, "the failed node serves the watch"
                 nemesis("heal")
                 recipes.progress()
         finally:
