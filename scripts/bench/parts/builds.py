@@ -1,12 +1,13 @@
 """Compares this build with the latest release and with others, to judge a profile-guided build.
 
 `STRATA_OTHERS=NAME=FILE[,NAME=FILE]` names the other builds. All clusters have the same regions and
-leaders, because on shared cores the placement changes the CPU time more than a compiler does.
+leaders, because on shared cores the placement also changes the CPU time.
 """
 import operator
 import os
 import statistics
 import subprocess
+import sys
 import time
 from collections.abc import Callable
 
@@ -34,6 +35,7 @@ from bench.report.markdown import table
 SETTINGS = ONE_REGION | {"STRATA_STORAGE_BLOCK_CACHE_SIZE": "128MiB"}
 # The turns of work that needs a long preparation.
 FEW_TURNS = 4
+BACKUP_SECONDS_MAX = 600
 # Small values that fit in the memtables, so that a restart must replay them.
 REPLAYED = dataset("random", 200, 20_000_000)
 
@@ -49,8 +51,14 @@ def timed(cluster: Strata, action: Callable[[], object]) -> Row:
 
 
 def backup(cluster: Strata, _: int) -> Row:
-    words = [cluster.program, "--endpoints", cluster.endpoints(), "backup", "create", "-"]
-    return timed(cluster, lambda: subprocess.run(words, check=True, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL))
+    def create() -> None:
+        words = [cluster.program, "--endpoints", cluster.endpoints(), "backup", "create", "-"]
+        done = subprocess.run(words, check=False, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True,
+                              timeout=BACKUP_SECONDS_MAX)
+        if done.returncode:
+            sys.exit(f"the backup failed: {done.stderr}")
+
+    return timed(cluster, create)
 
 
 def recovery(cluster: Strata, _: int) -> Row:
