@@ -103,6 +103,9 @@ PUBLISHED = {"network": pages.NETWORK_ROWS, "data": ["keys", "fill", "across-reg
 PUBLISHED["page"] = ["http", *PUBLISHED["network"], "kills", "ycsb", "small-txn", "throughput",
                      *PUBLISHED["data"]]
 
+# `strata --version` does not say how a binary was optimized, but its directory does.
+BUILDS = {"release": "`make build`", "dist": "`make build-dist`", "pgo": "`make release`"}
+
 
 def parse(words: list[str]) -> argparse.Namespace:
     """`names` in the result lists the selected parts."""
@@ -147,6 +150,7 @@ def conditions(run: Run) -> Row:
     model = re.search(r"^model name\s*: (.*)", pathlib.Path("/proc/cpuinfo").read_text(), re.MULTILINE)
     return {
         "commit": commit[1] if commit else version,
+        "build": BUILDS.get(pathlib.Path(STRATA).parent.name, "a binary of unknown origin"),
         "seconds": run.seconds,
         "etcd": first_line(run.etcd, "--version").split()[-1] if run.etcd else "",
         "cpu": model[1] if model else platform.machine(),

@@ -53,8 +53,8 @@ def stamp(results: Row) -> list[str]:
     found = results["conditions"]
     etcd = f", against etcd {found['etcd']}" if found["etcd"] else ""
     machine = "on {cores} cores ({cpu}) with {memory_gib} GiB of memory, Linux {kernel} and {filesystem}."
-    return [f"Measured on {results['date']} at commit `{found['commit']}` with `SECONDS={found['seconds']}`{etcd},",
-            machine.format_map(found)]
+    program = "{build} at commit `{commit}`, with `SECONDS={seconds}`".format_map(found)
+    return [f"Measured on {results['date']}: {program}{etcd},", machine.format_map(found)]
 
 
 def summary(results: Row) -> list[str]:
@@ -76,7 +76,7 @@ def summary(results: Row) -> list[str]:
     rows = [[title, *cells(pair, max(pair), "{:,.0f}")] for title, pair in rates.items()]
     rows.append(["median pause of writes when the leader is killed", *cells(pauses, min(pauses), "{:.2f} s")])
     found = results["conditions"]
-    return table([f"on {found['cores']} cores", f"StrataKV `{found['commit']}`", f"etcd {found['etcd']}"], rows)
+    return table([f"on {found['cores']} cores", f"StrataKV `{found['commit']}`, {found['build']}", f"etcd {found['etcd']}"], rows)
 
 
 def filled(page: str, results: Row, tables: dict[str, list[str]]) -> str:

@@ -13,7 +13,7 @@ from bench.harness.run import Run
 from bench.parts import basic, quick, release, snapshots, txn
 from bench.report import bounds, markdown
 
-CONDITIONS = {"commit": "abc1234", "seconds": 10, "etcd": "3", "cpu": "A", "cores": 2, "memory_gib": 8,
+CONDITIONS = {"commit": "abc1234", "build": "`make build`", "seconds": 10, "etcd": "3", "cpu": "A", "cores": 2, "memory_gib": 8,
               "kernel": "6", "filesystem": "ext4"}
 
 
