@@ -209,12 +209,12 @@ impl Cluster {
         *self.store_ids().choose(&mut self.rng).expect("a store")
     }
 
-    /// Picks a store for `--join`. The store may be down or wiped. A store that is both wiped and
-    /// removed from the cluster is never picked, because no user would list it.
-    fn draw_join_endpoint(&mut self) -> u64 {
+    /// Picks a store for `--join`. The store may be down or wiped. No user would list a wiped store
+    /// that was removed from the cluster, or any wiped store once a join `has_failed`.
+    fn draw_join_endpoint(&mut self, has_failed: bool) -> u64 {
         loop {
             let id = self.draw_endpoint();
-            if !self.store(id).is_wiped() || self.members().contains(&id) {
+            if !self.store(id).is_wiped() || !has_failed && self.members().contains(&id) {
                 return id;
             }
         }
@@ -235,6 +235,7 @@ fn is_refusal(result: &Result<Reply, CallError>) -> bool {
 }
 
 async fn join(port: Port, id: u64, listed: Option<Vec<String>>) {
+    let mut has_failed = false;
     loop {
         let time = listed.as_ref().map_or(ATTEMPT_TIME, |_| REAL_JOIN_TIME);
         let (dialer, listed) = (SimDialer(port.clone(), time), listed.clone());
@@ -243,7 +244,7 @@ async fn join(port: Port, id: u64, listed: Option<Vec<String>>) {
             let address = cluster.address(id);
             cluster.control.joining.insert(address, incarnation);
             let mut others = [(); 2]
-                .map(|()| cluster.draw_join_endpoint())
+                .map(|()| cluster.draw_join_endpoint(has_failed))
                 .map(|other| cluster.address(other))
                 .to_vec();
             others.dedup();
@@ -263,7 +264,9 @@ async fn join(port: Port, id: u64, listed: Option<Vec<String>>) {
         });
         let (joiner, incarnation, is_interrupted) = started.await;
         let known = ClusterDecisions::default();
-        if let Ok(Some(joined)) = joiner.join(incarnation, None, &known).await
+        let result = joiner.join(incarnation, None, &known).await;
+        has_failed |= result.is_err();
+        if let Ok(Some(joined)) = result
             && !is_interrupted
         {
             return port.submit(move |cluster| {
