@@ -4,7 +4,7 @@
 //!   voters.
 //! * Scheduling eventually settles. Each region then has its full number of voters on the remaining
 //!   stores, or one voter on each if too few stores remain. No store keeps a replica that was
-//!   removed from its region.
+//!   removed from its region, unless the store was removed before its first report.
 
 use std::time::Duration;
 
@@ -134,6 +134,10 @@ impl Cluster {
         zones.sort_unstable();
         let sizes = Vec::from_iter(zones.chunk_by(PartialEq::eq).map(<[_]>::len));
         let is_lopsided = sizes.len() == 3 && sizes.iter().any(|size| size + 2 == staying);
+        // A store that was removed before its first report has no incarnation in the list. It cannot
+        // tell its refusal from that of an earlier cluster at the same addresses, so it deletes nothing.
+        let unrecorded = list.records.iter().filter(|record| record.incarnation == 0);
+        let unrecorded = Vec::from_iter(unrecorded.flat_map(|it| &it.store).map(|it| it.id));
         for region in self
             .regions
             .iter()
@@ -156,7 +160,8 @@ impl Cluster {
                 let state = self.store_state(*id);
                 let is_due =
                     state == Some(NodeState::Removing) && !status.replicas.contains_key(id);
-                if store.entry(region.id).is_some() != is_member
+                let is_unaware = state == Some(NodeState::Removed) && unrecorded.contains(id);
+                if (store.entry(region.id).is_some() != is_member && !is_unaware)
                     || (is_member && state == Some(NodeState::Removed))
                     || is_due
                 {

@@ -89,6 +89,21 @@ fn store_with_the_only_replica_can_be_drained() {
 }
 
 #[test]
+fn store_that_is_removed_before_its_first_report_stays_out_and_deletes_nothing() {
+    let mut cluster = Cluster::new(ClusterOptions::new(4, 0).with_scheduling());
+    let is_admitted =
+        |cluster: &Cluster, id| cluster.control_of(id).unwrap().cluster().is_admitted();
+    wait(&mut cluster, |it| (1..=4).all(|id| is_admitted(it, id)));
+    cluster.crash_store(1, Crash::Kill);
+    cluster.add_clerk(Some(Workload::new(vec![vec!["a".into()]], appends())));
+    cluster.forget_store(1);
+    wait_state(&mut cluster, 1, NodeState::Removed);
+    assert!(cluster.finish_clean().acknowledged > 0);
+    assert!(cluster.store(1).entry(SYSTEM_REGION_ID).is_some());
+    assert!(cluster.control_of(1).unwrap().unready_reason().is_some());
+}
+
+#[test]
 fn drain_completes_when_a_region_splits_during_a_move() {
     scenario(3, |cluster| {
         move_until(cluster, PeerRole::Learner);
