@@ -298,9 +298,12 @@ async fn node_outside_a_healthy_cluster_is_told_what_it_is() {
     let (removed, member) = (cluster.address(3), cluster.address(1));
     through(&member, "--timeout 60 store drain 3").expect(0);
     eventually_sync("the removal", || {
-        let why = through(&removed, "why --check").expect(0);
+        // In their first seconds, the members may lack each other's summaries. The check fails
+        // then, because the cluster is not yet known to be healthy.
+        let why = through(&removed, "why --check");
         let expected = format!("node 3 at {removed} was removed from the cluster");
-        why.stdout.starts_with(&expected).then_some(()).ok_or(why)
+        let is_told = why.code == 0 && why.stdout.starts_with(&expected);
+        is_told.then_some(()).ok_or(why)
     })
     .await;
     // If the endpoints include the removed node as well as a member, `strata why` must only warn
