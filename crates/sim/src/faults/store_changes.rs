@@ -160,7 +160,11 @@ impl Cluster {
                 let state = self.store_state(*id);
                 let is_due =
                     state == Some(NodeState::Removing) && !status.replicas.contains_key(id);
-                let is_unaware = state == Some(NodeState::Removed) && unrecorded.contains(id);
+                let is_unaware = state == Some(NodeState::Removed)
+                    && unrecorded.contains(id)
+                    && self
+                        .control_of(*id)
+                        .is_some_and(|node| !node.cluster().is_removed());
                 if (store.entry(region.id).is_some() != is_member && !is_unaware)
                     || (is_member && state == Some(NodeState::Removed))
                     || is_due

@@ -99,8 +99,11 @@ fn store_that_is_removed_before_its_first_report_stays_out_and_deletes_nothing()
     cluster.forget_store(1);
     wait_state(&mut cluster, 1, NodeState::Removed);
     assert!(cluster.finish_clean().acknowledged > 0);
+    // A store that knows of its removal deletes its replicas within this time.
+    cluster.run_for(60 * SECOND);
     assert!(cluster.store(1).entry(SYSTEM_REGION_ID).is_some());
-    assert!(cluster.control_of(1).unwrap().unready_reason().is_some());
+    let node = cluster.control_of(1).unwrap();
+    assert!(!node.cluster().is_removed() && node.unready_reason().is_some());
 }
 
 #[test]
