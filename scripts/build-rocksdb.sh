@@ -16,10 +16,6 @@ out=$(cd "$1" && pwd)
 # Bytes of source in a unit, and the memory that compiling it takes.
 unit_bytes=1100000
 unit_memory_kib=2000000
-# Parts that StrataKV does not call. Calling one is a link error.
-unused='^(tools|test_util)/|^utilities/(agg_merge|backup|blob_db|cache_dump|cassandra|env_mirror|fault_injection'
-unused+='|leveldb_options|option_change|persistent_cache|secondary_index|simulator_cache|sorted_run'
-unused+='|transactions/(lock|optimistic|pessimistic|transaction|write))'
 
 metadata=$(cargo metadata --locked --format-version 1 --filter-platform "$(rustc --print host-tuple)")
 crate_dir() { grep -o "\"manifest_path\":\"[^\"]*/$1-[0-9][^/]*" <<<"$metadata" | cut -d'"' -f4; }
@@ -35,16 +31,17 @@ compiler=("${CXX:-c++}" -std=c++20 -O3 -w -fPIC -ffunction-sections -fdata-secti
 
 cd "$crate/rocksdb"
 rm -f "$out"/units/*.cc
-# The crate has its own build_version.cc. The utilities are a small last unit, which evens out the cores.
-grep -vE "$unused" ../rocksdb_lib_sources.txt | sed '/build_version/d; $a ../build_version.cc' | xargs stat -c '%s %n' |
+# Every source is compiled, also of the parts that StrataKV does not call: the others refer to them,
+# and only the optimizer decides which of those references remain. The crate has its own build_version.cc.
+sed '/build_version/d; $a ../build_version.cc' ../rocksdb_lib_sources.txt | xargs stat -c '%s %n' |
     awk -v dir="$out/units" -v limit="$unit_bytes" '
-        bytes >= limit || ($2 ~ /^utilities/ && !utilities++) { unit++; bytes = 0 }
+        bytes >= limit { unit++; bytes = 0 }
         { bytes += $1; print "#include \"" $2 "\"" > sprintf("%s/%02d.cc", dir, unit) }'
 
 # An object is named after its inputs, so that a changed build does not reuse it.
 objects=()
 for unit in "$out"/units/*.cc; do
-    objects+=("${unit%.cc}-$(cat "$unit" - <<<"$crate ${compiler[*]}" | cksum | cut -d' ' -f1).o")
+    objects+=("${unit%.cc}-$(cat "$unit" - <<<"$crate $("${compiler[0]}" --version) ${compiler[*]}" | cksum | cut -d' ' -f1).o")
 done
 jobs=$(awk -v each="$unit_memory_kib" -v cores="${CARGO_BUILD_JOBS:-$(nproc)}" '
     /^MemAvailable/ { fit = int($2 / each); print (fit < 1 ? 1 : fit < cores ? fit : cores) }' /proc/meminfo)

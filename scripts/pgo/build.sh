@@ -44,19 +44,6 @@ strata() {
     fi
 }
 
-# GCC's counters keep unused functions in the binary, and some of those call the utilities that
-# build-rocksdb.sh omits. They never run, so stubs that abort are enough to link.
-instrument_rocksdb() {
-    local dir=$work/instrumented-rocksdb
-    rocksdb "$dir" "$cxx_generate_flags"
-    nm "$dir/librocksdb.a" | awk '
-        $1 == "U" && $2 ~ /^_Z.*7rocksdb/ { called[$2] }
-        NF == 3 { defined[$3] }
-        END { for (name in called) if (!(name in defined)) print "extern \"C\" void " name "() { __builtin_abort(); }" }' |
-        "$cxx" -x c++ -fPIC -c - -o "$dir/stubs.o"
-    ar rsD "$dir/librocksdb.a" "$dir/stubs.o"
-}
-
 # Each process adds its counts to the files in counts/ when it exits, so a training always starts afresh.
 train() {
     rm -rf "$work/counts"
@@ -82,7 +69,7 @@ source_inputs=$(sources)
 
 inputs="$PWD $work $("$cxx" --version) $(code scripts/build-rocksdb.sh scripts/pgo/cxx.sh) $(contents Cargo.lock)"
 inputs+=" $cxx_generate_flags"
-step "$work/instrumented-rocksdb" "$inputs" instrument_rocksdb
+step "$work/instrumented-rocksdb" "$inputs" rocksdb "$work/instrumented-rocksdb" "$cxx_generate_flags"
 
 inputs+=" $source_inputs $(rustc -vV) $(cargo_settings) ${rust_generate_flags[*]}"
 step "$work/instrumented-strata" "$inputs" strata "$work/instrumented-strata" "$work/instrumented-rocksdb" \
