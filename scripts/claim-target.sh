@@ -10,6 +10,10 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 
 record=${1:?usage: scripts/claim-target.sh DIR}/checkout
+# Cargo tags only a directory that it has created itself, and refuses to clean any other.
+mkdir -p "$1"
+[ -e "$1/CACHEDIR.TAG" ] || echo 'Signature: 8a477f597d28d172789f06886806bc55' >"$1/CACHEDIR.TAG"
+
 previous=$(cat "$record" 2>/dev/null || true)
 [ ! "$previous" -ef . ] || exit 0
 
@@ -27,5 +31,4 @@ find Cargo.toml crates proto tests ! -type l -print0 | while IFS= read -r -d '' 
 done
 # For a file of another package, Cargo has recorded the path in the other checkout.
 { grep -rlZE --include='*.rs' '(include_(str|bytes)!|#\[path).*"\.\./\.\./' crates proto tests || true; } | xargs -0r touch
-mkdir -p "$1"
 pwd -P >"$record"

@@ -2,9 +2,9 @@
 # Prepares a machine for building StrataKV, and skips what is already done.
 #
 #   1. system packages: a C and C++ compiler, make, git and libclang (for RocksDB's bindings);
-#      with --tests also optional ones: iproute2 (network namespaces), openssl and curl (TLS tests),
-#      valgrind and python3 (which count the instructions of the hot paths)
-#   2. a Rust toolchain, checked only
+#      with --tests also optional ones: iproute2 (network namespaces), openssl and curl (TLS tests)
+#      and valgrind (which counts the instructions of the hot paths)
+#   2. the versions of Rust and GCC, checked only
 #   3. RocksDB, compiled once and kept as $HOME/.cache/strata/rocksdb/librocksdb.a, which every later
 #      build links
 #   4. .cargo/config.toml, which tells Cargo where that library is
@@ -16,7 +16,8 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 
 cache=${STRATA_CACHE:-$HOME/.cache/strata}
-rust_needed=1.88
+rust_needed=1.100
+gcc_needed=16
 
 say() { printf 'setup: %s\n' "$*" >&2; }
 fail() { printf 'setup: %s\n' "$*" >&2; exit 1; }
@@ -45,8 +46,6 @@ optional=()
 command -v openssl >/dev/null || optional+=(openssl)
 command -v curl >/dev/null || optional+=(curl)
 command -v valgrind >/dev/null || optional+=(valgrind)
-command -v python3 >/dev/null || optional+=(python3)
-python3 -c 'import ensurepip' 2>/dev/null || optional+=(python3-venv)
 [ "${1:-}" = --tests ] || optional=()
 if [ "$(id -u)" = 0 ]; then
     as_root=()
@@ -70,7 +69,7 @@ if [ ${#missing[@]} -gt 0 ] || { [ ${#optional[@]} -gt 0 ] && command -v apt-get
     fi
 fi
 
-# 2. Rust --------------------------------------------------------------------
+# 2. Compilers ---------------------------------------------------------------
 [ -f "$HOME/.cargo/env" ] && . "$HOME/.cargo/env"
 command -v cargo >/dev/null ||
     fail "no Rust toolchain; install Rust $rust_needed or newer with rustup, then try again"
@@ -78,43 +77,49 @@ have=$(rustc --version | cut -d' ' -f2)
 oldest=$(printf '%s\n%s\n' "$rust_needed" "$have" | sort -V | head -n 1)
 [ "$oldest" = "$rust_needed" ] ||
     fail "Rust $have is older than $rust_needed; run: rustup update stable"
+cxx=${CXX:-c++}
+have=$("$cxx" -dumpversion)
+[ "${have%%.*}" -ge "$gcc_needed" ] ||
+    fail "$cxx has version $have, but GCC $gcc_needed or newer is required; see docs/install.md#compilers"
 
 [ "${1:-}" != --compilers ] || exit 0
 
 # 3. RocksDB -----------------------------------------------------------------
-# Named by the version in Cargo.lock: bindings and library must come from one source.
+target=${CARGO_TARGET_DIR:-$cache/target}
+scripts/claim-target.sh "$target"
+# The bindings and the library must come from one source. The library, the shims of the storage crate
+# and the C++ runtime must come from one compiler.
 version=$(grep -A1 '^name = "librocksdb-sys"$' Cargo.lock | sed -n 's/^version = "\(.*\)"$/\1/p')
 [ -n "$version" ] || fail "Cargo.lock does not list librocksdb-sys"
 library=$cache/rocksdb
-build="$version $(grep -v '^#' scripts/build-rocksdb.sh | cksum)"
+build="$version $(grep -v '^#' scripts/build-rocksdb.sh | cksum) $("$cxx" --version | sed -n 1p)"
 if [ ! -f "$library/librocksdb.a" ] || [ "$(cat "$library/VERSION" 2>/dev/null)" != "$build" ]; then
     say "compiling RocksDB ($version), once; this takes about 8 minutes on two cores"
     # The version is written last, so that a run that was cut off is continued.
     rm -f "$library/VERSION"
     scripts/build-rocksdb.sh "$library"
     # What linked an earlier library would keep it: cargo does not look at the library itself.
-    target=${CARGO_TARGET_DIR:-$cache/target}
-    [ ! -d "$target/dist" ] || cargo clean --profile dist --locked -q -p librocksdb-sys --target-dir "$target"
-    [ ! -d "$target/release" ] || cargo clean --release --locked -q -p librocksdb-sys --target-dir "$target"
-    [ ! -d "$target/debug" ] || cargo clean --locked -q -p librocksdb-sys --target-dir "$target"
+    for profile in dev release dist; do
+        cargo clean --profile "$profile" --locked -p librocksdb-sys --target-dir "$target"
+    done
     printf '%s\n' "$build" >"$library/VERSION"
     rm -rf "$library/units"
 fi
 
 # 4. Cargo -------------------------------------------------------------------
-scripts/claim-target.sh "${CARGO_TARGET_DIR:-$cache/target}"
 config=.cargo/config.toml
 header="# Written by \`make setup\`, so that Cargo and editors share the builds of make."
 if [ ! -e "$config" ] || [ "$(head -n 1 "$config")" = "$header" ]; then
     mkdir -p .cargo
     wanted="$header
 [build]
-target-dir = '${CARGO_TARGET_DIR:-$cache/target}'
+target-dir = '$target'
 rustc-wrapper = 'scripts/rustc-wrapper.sh'
 
 [env]
 ROCKSDB_LIB_DIR = '$library'
-ROCKSDB_STATIC = '1'"
+ROCKSDB_STATIC = '1'
+AWS_LC_SYS_NO_JITTER_ENTROPY = '1'"
     [ "$(cat "$config" 2>/dev/null)" = "$wanted" ] || printf '%s\n' "$wanted" >"$config"
 elif ! grep -q ROCKSDB_LIB_DIR "$config"; then
     say "keeping your $config; add ROCKSDB_LIB_DIR = '$library' and ROCKSDB_STATIC = '1' under [env]"
