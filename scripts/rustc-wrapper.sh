@@ -9,14 +9,15 @@ for word; do
     previous=$word
 done
 
+# Cargo writes to TARGET/PROFILE/build/PACKAGE/HASH/out.
 # Another checkout must not take this output for its own. See scripts/claim-target.sh.
-record=${out%/*/deps}/checkout
+record=${out%/*/build/*/*/out}/checkout
 if [ -f "$record" ] && [ ! "$(<"$record")" -ef . ]; then rm -f "$record"; fi
 
 # A profile cannot optimize a library but not its tests. Only these test binaries compute enough to
 # repay the optimization.
 optimized='^(strata_checker|strata_scheduler|groups)$'
-if [[ $out = */debug/deps && " $* " = *" --test "* && ! $CARGO_CRATE_NAME =~ $optimized ]]; then
+if [[ $out = */debug/build/*/*/out && " $* " = *" --test "* && ! $CARGO_CRATE_NAME =~ $optimized ]]; then
     exec "$@" -C opt-level=0 -C debug-assertions=off
 fi
 exec "$@"

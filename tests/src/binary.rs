@@ -13,7 +13,7 @@ pub fn strata_binary() -> PathBuf {
     if let Some(path) = std::env::var_os("STRATA_BIN") {
         return path.into();
     }
-    let path = ancestor(2).join("strata");
+    let path = profile_dir().join("strata");
     // Read the path at run time, not compile time, because several checkouts may share one target
     // directory.
     let package = std::env::var_os("CARGO_MANIFEST_DIR").expect("run by cargo");
@@ -25,14 +25,18 @@ pub fn strata_binary() -> PathBuf {
 
 /// Returns Cargo's target directory, where tests keep their build output.
 pub(crate) fn target_dir() -> PathBuf {
-    ancestor(3)
+    let dir = profile_dir();
+    dir.parent().expect("a target directory").to_owned()
 }
 
-/// Returns an ancestor directory of this test binary, whose path is `TARGET/PROFILE/deps/NAME`.
-fn ancestor(levels: usize) -> PathBuf {
+/// Returns `TARGET/PROFILE`. The depth of a test binary in it changes with Cargo's version, so the
+/// directory is recognized by Cargo's lock file.
+fn profile_dir() -> PathBuf {
     let test = std::env::current_exe().expect("the path of this test");
-    let directory = test.ancestors().nth(levels);
-    directory.expect("a target directory").to_owned()
+    let found = test
+        .ancestors()
+        .find(|dir| dir.join(".cargo-lock").exists());
+    found.expect("Cargo has built this test").to_owned()
 }
 
 /// Checks that the binary is not older than any source in its Cargo dep-info file.
@@ -52,20 +56,37 @@ fn check_not_older(binary: &Path, repository: &Path) -> anyhow::Result<()> {
 /// fallback if the binary's own dep-info file is missing. `cargo build` writes that file, but
 /// `cargo test` does not.
 fn library_rules(binary: &Path) -> String {
-    let deps = binary.with_file_name("deps");
-    let rules = deps.read_dir().into_iter().flatten().filter_map(|entry| {
-        let name = entry.ok()?.file_name().into_string().ok()?;
-        let stem = name.strip_prefix("libstrata")?.strip_suffix(".rlib")?;
+    // A library is `build/PACKAGE/HASH/out/libNAME.rlib`, and its dep-info file `NAME.d` beside it.
+    let files = children(&binary.with_file_name("build"))
+        .flat_map(|package| children(&package))
+        .flat_map(|unit| children(&unit.join("out")));
+    let rules = files.filter_map(|file| {
+        let name = file.file_name()?.to_str()?;
+        let stem = name.strip_circumfix("libstrata", ".rlib")?;
         let is_linked = !stem.starts_with("_tests-") && !stem.starts_with("_mutator-");
-        is_linked.then(|| std::fs::read_to_string(deps.join(format!("strata{stem}.d"))).ok())?
+        let rule = file.with_file_name(format!("strata{stem}.d"));
+        is_linked.then(|| std::fs::read_to_string(rule).ok())?
     });
     rules.collect()
+}
+
+/// Returns the paths in `dir`, or none if it cannot be read.
+fn children(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    let entries = dir.read_dir().into_iter().flatten().flatten();
+    entries.map(|entry| entry.path())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use std::time::{Duration, SystemTime};
+
+    /// Cargo does not promise the layout of its output. After a change, no source would be compared.
+    #[test]
+    fn the_sources_of_libraries_are_found_in_the_output_of_this_cargo() {
+        let rules = library_rules(&profile_dir().join("strata"));
+        assert!(rules.contains("crates/client/src/lib.rs"), "{rules}");
+    }
 
     #[test]
     fn a_binary_older_than_a_source_is_refused() {
