@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Builds the container image around a finished binary, with podman or else Docker. The binary must
-# run on Debian 12. Docker must support named build contexts: version 20.10, which Debian 12 ships,
+# pass check-portable.sh. Docker must support named build contexts: version 20.10, which Debian 12 ships,
 # does not, and fails with "unsupported frontend capability".
 #
 #   scripts/image.sh BINARY TAG [BUILD-OPTION...]
@@ -10,6 +10,7 @@ binary=$(realpath "$1")
 cd "$(dirname "$0")/.."
 
 scripts/check-binary.sh "$binary"
+scripts/check-portable.sh "$binary"
 context=$(mktemp -d)
 trap 'rm -rf "$context"' EXIT
 strip --strip-debug -o "$context/strata" "$binary"

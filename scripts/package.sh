@@ -4,7 +4,7 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 
 fail() { printf 'package: %s\n' "$*" >&2; exit 1; }
-for tool in dpkg-deb readelf objdump strip; do
+for tool in dpkg-deb objdump strip; do
     command -v "$tool" >/dev/null || fail "$tool is missing; run: apt-get install dpkg binutils"
 done
 program=${STRATA_BIN:-$CARGO_TARGET_DIR/release/strata}
@@ -53,19 +53,9 @@ put "$root/completions" usr/share/zsh/vendor-completions/_strata
 put "$root/completions" usr/share/fish/vendor_completions.d/strata.fish
 rm "$root/completions"
 
-# The oldest system that it runs on is the one with these versions of the libraries.
-newest() { objdump -T "$program" | grep -o "$1_[0-9.]*" | sort -Vu | tail -n 1 | cut -d_ -f2; }
-needs="adduser, libc6 (>= $(newest GLIBC)), libgcc-s1"
-if readelf -d "$program" | grep -q 'libstdc++'; then
-    # GLIBCXX_3.4.30 came with GCC 12; Debian names its library by the compiler.
-    case $(newest GLIBCXX) in
-        3.4.31) needs="$needs, libstdc++6 (>= 13)" ;;
-        3.4.30) needs="$needs, libstdc++6 (>= 12)" ;;
-        3.4.29) needs="$needs, libstdc++6 (>= 11)" ;;
-        3.4.2[0-8]) needs="$needs, libstdc++6 (>= 5)" ;;
-        *) needs="$needs, libstdc++6 (>= $(dpkg-query -W -f '${Version}' libstdc++6 2>/dev/null || echo 13))" ;;
-    esac
-fi
+# The binary contains the C++ runtime, and needs the C library of the newest function that it calls.
+glibc=$(objdump -T "$program" | grep -o 'GLIBC_[0-9.]*' | sort -Vu | tail -n 1 | cut -d_ -f2)
+needs="adduser, libc6 (>= $glibc), libgcc-s1"
 install -d "$root/DEBIAN"
 install -m 755 packaging/debian/{postinst,prerm,postrm} "$root/DEBIAN/"
 printf '%s\n' /etc/default/strata{,-backup} /etc/strata/strata.toml /etc/needrestart/conf.d/strata.conf > "$root/DEBIAN/conffiles"

@@ -16,7 +16,7 @@ scratch=$(mktemp -d)
 trap 'rm -rf "$scratch"' EXIT
 dpkg-deb -x "$package" "$scratch"
 mkdir "$scratch/$name"
-cp -rL "$scratch"/usr/{bin/strata,share/doc/strata/{*.md,NOTICES,docs,monitoring}} LICENSE config "$scratch/$name"
+cp -RL "$scratch"/usr/{bin/strata,share/doc/strata/{*.md,NOTICES,docs,monitoring}} LICENSE config "$scratch/$name"
 tar --owner 0 --group 0 --numeric-owner --sort name -czf "$out/$name.tar.gz" -C "$scratch" "$name"
 
 cd "$out"

@@ -18,6 +18,9 @@ package=$(scripts/release.sh "$STRATA_BIN" "$release" | grep '\.deb$')
     grep -q '^==== librocksdb-sys ' NOTICES
     ls LICENSE docs/operating.md monitoring/alerts.yml >/dev/null
 )
+scripts/check-portable.sh "$release/strata"
+# The check must notice the shared C++ runtime, which apt uses.
+{ scripts/check-portable.sh /usr/bin/apt-get 2>&1 || true; } | grep 'libstdc++.so.6 .*GLIBCXX_' >/dev/null
 # The page that messages of a damaged node name.
 dpkg-deb --contents "$package" | grep docs/operating.md >/dev/null
 dpkg-deb --info "$package" | sed -n 's/^ \(Version\|Depends\): /&/p'

@@ -4,10 +4,16 @@
 #
 # scripts/image.sh builds the image around a finished binary instead.
 
-FROM rust:1.95-bookworm AS build
+FROM mambaorg/micromamba:2 AS micromamba
+
+# On Debian 12, because a binary needs at least the C library that it was built with.
+FROM rust:1.100-bookworm AS build
 RUN apt-get update \
     && apt-get install -y --no-install-recommends libclang-dev \
     && rm -rf /var/lib/apt/lists/*
+COPY --from=micromamba /usr/bin/micromamba /usr/local/bin/micromamba
+COPY scripts/install-gcc.sh /usr/local/bin/
+RUN install-gcc.sh /usr/local
 WORKDIR /src
 COPY . .
 ENV STRATA_CACHE=/var/cache/strata ROCKSDB_LIB_DIR=/var/cache/strata/rocksdb ROCKSDB_STATIC=1 \
@@ -22,12 +28,13 @@ RUN --mount=type=cache,target=/var/cache/strata,sharing=locked \
     scripts/setup.sh \
     && cargo build --profile dist --locked -p strata \
     && strip --strip-debug -o /strata target/dist/strata \
+    && scripts/check-portable.sh /strata \
     && scripts/notices.sh >/NOTICES \
     && rm -rf target
 
 FROM debian:bookworm-slim
 RUN apt-get update \
-    && apt-get install -y --no-install-recommends ca-certificates curl libstdc++6 \
+    && apt-get install -y --no-install-recommends ca-certificates curl \
     && rm -rf /var/lib/apt/lists/*
 # A new volume inherits the owner and mode of this directory.
 RUN groupadd --gid 10001 strata \

@@ -82,6 +82,8 @@ class Collector : public TablePropertiesCollector {
     }
 
   public:
+    explicit Collector(uint32_t seed) : random_(seed) {}
+
     Status AddUserKey(const Slice& key, const Slice& value, EntryType type, SequenceNumber, uint64_t) override {
         if (type == kEntryBlobIndex) {
             const uint64_t record = kRecordHeaderBytes + key.size() + DecodeReference(value).bytes;
@@ -102,9 +104,9 @@ class Collector : public TablePropertiesCollector {
 };
 
 struct Collectors : TablePropertiesCollectorFactory {
-    TablePropertiesCollector* CreateTablePropertiesCollector(Context) override {
+    TablePropertiesCollector* CreateTablePropertiesCollector(Context table) override {
         table_blob_bytes = 0;
-        return new Collector;
+        return new Collector(table.column_family_id);
     }
     const char* Name() const override { return kName; }
 };
@@ -131,7 +133,7 @@ struct Rewrite {
     // The sorted hashes of the keys whose blobs move. Moving another blob by mistake is harmless.
     std::vector<size_t> moved;
 
-    bool Moves(const Slice& key) const { return std::binary_search(moved.begin(), moved.end(), HashOf(key)); }
+    bool Moves(const Slice& key) const { return std::ranges::binary_search(moved, HashOf(key)); }
 };
 
 // Set during `strata_blobs_rewrite`, whose compaction runs on the calling thread.
@@ -185,14 +187,13 @@ Status FindMoved(const std::string& path, std::span<const uint64_t> files, Rewri
     for (entries->SeekToFirst(); entries->Valid(); entries->Next()) {
         ParsedEntryInfo entry;
         if (Status parsed = table.ParseTableIteratorKey(entries->key(), &entry); !parsed.ok()) return parsed;
-        if (entry.type == kEntryBlobIndex &&
-            std::binary_search(files.begin(), files.end(), DecodeReference(entries->value()).file)) {
+        if (entry.type == kEntryBlobIndex && std::ranges::binary_search(files, DecodeReference(entries->value()).file)) {
             refers = true;
             if (entry.user_key != previous) rewrite.moved.push_back(HashOf(entry.user_key));
         }
         previous.assign(entry.user_key.data(), entry.user_key.size());
     }
-    std::sort(rewrite.moved.begin(), rewrite.moved.end());
+    std::ranges::sort(rewrite.moved);
     return entries->status();
 }
 
