@@ -171,8 +171,6 @@ impl Objects {
         {
             return Err("set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or add --s3-role to use the role of this machine or pod".into());
         }
-        // An error means that a provider is already installed.
-        let _ = rustls::crypto::ring::default_provider().install_default();
         let retry = RetryConfig {
             max_retries: RETRIES_MAX,
             retry_timeout: RETRY_TIME,
@@ -215,7 +213,7 @@ fn is_host(text: &str) -> bool {
     text.bytes()
         .all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte))
         && !text.is_empty()
-        && reqwest::Url::parse(&format!("https://{text}.example")).is_ok()
+        && url::Url::parse(&format!("https://{text}.example")).is_ok()
 }
 
 /// Refuses the values that would make `object_store` panic, or fail without a reason.
@@ -231,7 +229,7 @@ fn check_variable(
             && value
                 .bytes()
                 .all(|byte| byte.is_ascii_alphanumeric() || b"-._:/[]".contains(&byte))
-            && reqwest::Url::parse(value).is_ok()
+            && url::Url::parse(value).is_ok()
     };
     match key {
         AccessKeyId | Token if !value.bytes().all(|byte| byte.is_ascii_graphic()) => {

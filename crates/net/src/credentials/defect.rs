@@ -7,19 +7,15 @@ use rustls::{CertificateError, ExtendedKeyPurpose};
 use super::expiry::date;
 
 /// Common signature algorithms that are not supported. Each entry holds the DER encoding of the
-/// algorithm's object identifier (RFC 3279, RFC 5758), and its name.
-const UNSUPPORTED_SIGNATURES: [(&[u8], &str); 3] = [
-    (
-        b"\x06\x08\x2a\x86\x48\xce\x3d\x04\x03\x04",
-        "ECDSA with SHA-512",
-    ),
+/// algorithm's object identifier (RFC 3279), and its name.
+const UNSUPPORTED_SIGNATURES: [(&[u8], &str); 2] = [
     (b"\x06\x07\x2a\x86\x48\xce\x3d\x04\x01", "ECDSA with SHA-1"),
     (
         b"\x06\x09\x2a\x86\x48\x86\xf7\x0d\x01\x01\x05",
         "RSA with SHA-1",
     ),
 ];
-const OTHER_SIGNATURE: &str = "an unusual hash or CA key, such as P-521";
+const OTHER_SIGNATURE: &str = "an unusual hash or CA key, such as secp256k1";
 
 /// Why a certificate is rejected. The messages omit the current time, so that repeated checks
 /// produce the same message, which is then logged only once.

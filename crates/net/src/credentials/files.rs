@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rustls::client::Resumption;
-use rustls::crypto::ring::default_provider;
+use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::danger::ClientCertVerifier;
@@ -22,8 +22,8 @@ use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use super::defect::Defect;
 use super::expiry::{Lifetime, lifetimes};
 
-const UNSUPPORTED_KEY: &str = "the key is malformed or of an unsupported type, such as P-521 \
-    (use ECDSA P-256 or P-384, Ed25519, or RSA with 2048 to 4096 bits)";
+const UNSUPPORTED_KEY: &str = "the key is malformed or of an unsupported type, such as secp256k1 \
+    (use ECDSA P-256, P-384 or P-521, Ed25519, or RSA with 2048 to 8192 bits)";
 
 /// Paths of the PEM files.
 #[derive(Debug, Clone, PartialEq, Eq)]

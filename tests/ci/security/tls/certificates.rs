@@ -154,7 +154,7 @@ async fn every_command_reports_an_unsupported_certificate_hash() {
     let mut cluster = recipe.start(1);
     cluster.wait_ready().await;
     recipe.issue(&[
-        ("-sha256", "-sha512"),
+        ("-sha256", "-sha1"),
         ("node1 node2 node3", "node3"),
         ("admin shop billing", "rejected"),
     ]);
@@ -180,7 +180,7 @@ async fn every_command_reports_an_unsupported_certificate_hash() {
     });
     for (command, process) in running {
         let error = process.wait().expect(3).stderr;
-        let cause = "rejected.pem cannot be used: it is signed using ECDSA with SHA-512";
+        let cause = "rejected.pem cannot be used: it is signed using ECDSA with SHA-1";
         assert!(error.contains(cause), "{command:?}: {error}");
     }
 }
@@ -204,15 +204,15 @@ fn common_openssl_mistakes_are_explained() {
     if !strata_tests::has_tools("TLS", &["openssl"]) {
         return;
     }
-    const P521: Edits = &[("P-256", "P-521")];
+    const SECP256K1: Edits = &[("P-256", "secp256k1")];
     let cases: [(Edits, Edits, &str, &str); 4] = [
-        (&[], P521, "node1", "node1.key cannot be used: the key"),
-        (P521, &[], "node1", "P-256 or P-384 CA key"),
+        (&[], SECP256K1, "node1", "node1.key cannot be used: the key"),
+        (SECP256K1, &[], "node1", "P-256 or P-384 CA key"),
         (
             &[],
-            &[("-sha256", "-sha512")],
+            &[("-sha256", "-sha1")],
             "node1",
-            "ECDSA with SHA-512, which is not supported (sign it with SHA-256",
+            "ECDSA with SHA-1, which is not supported (sign it with SHA-256",
         ),
         (&[], &[], "ca", "it is a CA certificate"),
     ];
@@ -252,6 +252,8 @@ fn documented_key_types_are_accepted() {
     const DEFAULT: &str = "ec -pkeyopt ec_paramgen_curve:P-256";
     for edit in [
         ("P-256", "P-384"),
+        ("P-256", "P-521"),
+        ("-sha256", "-sha512"),
         (DEFAULT, "rsa:2048"),
         (DEFAULT, "ed25519"),
     ] {
