@@ -10,7 +10,6 @@
 
 use crate::binary::target_dir;
 use crate::process::kill_with_thread;
-use nix::fcntl::{Flock, FlockArg};
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 use std::fs::File;
@@ -80,15 +79,16 @@ pub struct ClientProgram {
 
 impl ClientProgram {
     /// Locks a language's build directory and output files, which all tests of that language share.
-    /// The other tests, in any process, wait until the returned lock is dropped.
+    /// The other tests, in any process, wait until the returned file is closed.
     ///
     /// # Panics
     /// If the file system does not support locks.
     #[must_use]
-    pub fn lock(language: &str) -> Flock<File> {
+    pub fn lock(language: &str) -> File {
         let path = client_dir(language).with_extension("lock");
         let file = File::create(path).expect("the lock file can be created");
-        Flock::lock(file, FlockArg::LockExclusive).expect("the lock is acquired")
+        file.lock().expect("the lock is acquired");
+        file
     }
 
     /// Builds a language's test program by emptying its [`client_dir`] and running `commands`. Does
@@ -199,7 +199,7 @@ impl ClientProgram {
             read.expect("the output can be read");
             // Without a newline, the rest of this line has not been written yet.
             self.line.pop_if(|last| *last == b'\n')?;
-            let line = String::from_utf8_lossy(&std::mem::take(&mut self.line)).into_owned();
+            let line = String::from_utf8_lossy_owned(std::mem::take(&mut self.line));
             if let Some(rest) = line.strip_prefix(prefix) {
                 return Some(rest.to_owned());
             }
@@ -242,7 +242,7 @@ impl ClientProgram {
 
     fn output(&self) -> String {
         let bytes = std::fs::read(&self.output).unwrap_or_default();
-        String::from_utf8_lossy(&bytes).into_owned()
+        String::from_utf8_lossy_owned(bytes)
     }
 
     /// Returns the last lines of the program's output, each truncated.

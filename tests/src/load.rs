@@ -7,7 +7,7 @@
 
 use crate::{Acknowledged, Cluster};
 use bytes::Bytes;
-use rand::Rng;
+use rand::RngExt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;

@@ -5,7 +5,7 @@
 //! retransmits lost packets. Packet loss is simulated by adding TCP's retransmission timeout to the
 //! delay.
 
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use std::sync::Arc;
 use std::time::Duration;

@@ -109,7 +109,7 @@ impl Follower {
     /// Returns its standard output and standard error so far.
     pub fn output(&self) -> String {
         let bytes = std::fs::read(&self.log).expect("the log can be read");
-        String::from_utf8_lossy(&bytes).into_owned()
+        String::from_utf8_lossy_owned(bytes)
     }
 
     /// Waits until its output contains `text`.

@@ -10,7 +10,7 @@
 
 use crate::environment::Environment;
 use crate::{Error, Options, Result};
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use std::borrow::Cow;
 use std::time::Duration;

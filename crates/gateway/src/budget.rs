@@ -71,7 +71,7 @@ impl MemoryBudget {
 
     fn take(&self, bytes: usize) -> bool {
         let add = |used: usize| used.checked_add(bytes).filter(|sum| *sum <= self.limit);
-        if self.used.fetch_update(Relaxed, Relaxed, add).is_err() {
+        if self.used.try_update(Relaxed, Relaxed, add).is_err() {
             return false;
         }
         let fits = self.whole.as_ref().is_none_or(|whole| whole.take(bytes));

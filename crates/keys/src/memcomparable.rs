@@ -38,8 +38,10 @@ pub fn encoded_len(length: usize) -> usize {
 #[inline]
 #[must_use]
 pub fn leading_len(bytes: &[u8]) -> Option<usize> {
-    let mut groups = bytes.chunks_exact(GROUP_BYTES + 1);
-    let full = groups.position(|group| group[GROUP_BYTES] != MARKER_FULL)?;
+    let (groups, _) = bytes.as_chunks::<{ GROUP_BYTES + 1 }>();
+    let full = groups
+        .iter()
+        .position(|[.., marker]| *marker != MARKER_FULL)?;
     Some((full + 1) * (GROUP_BYTES + 1))
 }
 
@@ -47,12 +49,11 @@ pub fn leading_len(bytes: &[u8]) -> Option<usize> {
 #[inline]
 pub fn encode_into(out: &mut Vec<u8>, plain: &[u8]) {
     out.reserve(encoded_len(plain.len()));
-    let mut groups = plain.chunks_exact(GROUP_BYTES);
-    for group in &mut groups {
+    let (groups, rest) = plain.as_chunks::<GROUP_BYTES>();
+    for group in groups {
         out.extend_from_slice(group);
         out.push(MARKER_FULL);
     }
-    let rest = groups.remainder();
     let padding = GROUP_BYTES - rest.len();
     out.extend_from_slice(rest);
     out.resize(out.len() + padding, 0);
@@ -75,8 +76,8 @@ pub fn encode(plain: &[u8]) -> Vec<u8> {
 /// If `bytes` does not start with a valid encoding.
 pub fn decode(bytes: &[u8]) -> Result<(Vec<u8>, usize), DecodeError> {
     let mut plain = Vec::with_capacity(bytes.len());
-    for (number, group) in bytes.chunks_exact(GROUP_BYTES + 1).enumerate() {
-        let (payload, marker) = (&group[..GROUP_BYTES], group[GROUP_BYTES]);
+    let (groups, _) = bytes.as_chunks::<{ GROUP_BYTES + 1 }>();
+    for (number, &[payload @ .., marker]) in groups.iter().enumerate() {
         let padding = usize::from(MARKER_FULL - marker);
         if padding > GROUP_BYTES {
             return Err(DecodeError::InvalidMarker(marker));

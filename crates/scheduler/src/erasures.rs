@@ -93,16 +93,17 @@ pub(crate) fn append(list: &mut ErasureList, mut erasure: Erasure, gc_safe_point
 fn closest_pair(erasures: &[Erasure]) -> Option<(usize, usize)> {
     let mut old = Vec::from_iter(erasures.iter().enumerate().take(erasures.len() / 2));
     old.sort_by_key(|&(_, erasure)| (erasure.is_api_v2, &erasure.start_key));
-    let pairs = old.windows(2).filter_map(|pair| {
-        let ((left, one), (right, next)) = (pair[0], pair[1]);
-        let bytes = one.start_key.iter().zip(&next.start_key);
-        let shared = bytes.take_while(|(one, next)| one == next).count();
-        (one.is_api_v2 == next.is_api_v2).then_some((
-            Reverse(shared),
-            left.max(right),
-            left.min(right),
-        ))
-    });
+    let pairs = old
+        .array_windows()
+        .filter_map(|&[(left, one), (right, next)]| {
+            let bytes = one.start_key.iter().zip(&next.start_key);
+            let shared = bytes.take_while(|(one, next)| one == next).count();
+            (one.is_api_v2 == next.is_api_v2).then_some((
+                Reverse(shared),
+                left.max(right),
+                left.min(right),
+            ))
+        });
     pairs.min().map(|(_, newer, older)| (older, newer))
 }
 

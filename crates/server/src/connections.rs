@@ -112,7 +112,8 @@ impl Connections {
     /// a client that does not read its response can fill the HTTP/2 connection window. On a shared
     /// channel, that would block the node's own calls.
     pub(crate) fn channel_for_clients(&self, store_id: u64) -> Option<Channel> {
-        Some(self.channels(store_id)?.for_clients).filter(|_| self.cluster.may_call(store_id))
+        let channel = self.channels(store_id)?.for_clients;
+        self.cluster.may_call(store_id).then_some(channel)
     }
 
     fn channels(&self, store_id: u64) -> Option<Channels> {

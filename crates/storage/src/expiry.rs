@@ -74,10 +74,11 @@ struct State {
 impl State {
     fn promote(&mut self) {
         let oldest_open = self.open.first().copied().unwrap_or(u64::MAX);
-        while let Some((fence, _)) = self.waiting.front()
-            && *fence <= oldest_open
+        while let Some((_, clocks)) = self
+            .waiting
+            .pop_front_if(|(fence, _)| *fence <= oldest_open)
         {
-            self.in_use = self.waiting.pop_front().map(|(_, clocks)| clocks);
+            self.in_use = Some(clocks);
         }
     }
 }

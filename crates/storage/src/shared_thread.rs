@@ -16,6 +16,7 @@
 //! | blocking pool | verification and full-disk compactions. Flushes for startup, shutdown and the control plane, which wait for compactions only if all writes do |
 
 use std::cell::Cell;
+use std::mem::DropGuard;
 
 thread_local! {
     static IS_SHARED: Cell<bool> = const { Cell::new(false) };
@@ -28,24 +29,21 @@ pub fn mark_shared_thread() {
 
 /// Runs `work` with the calling thread marked as shared.
 pub fn on_shared_thread<T>(work: impl FnOnce() -> T) -> T {
-    let _restore = Restore(IS_SHARED.replace(true));
+    let _restore = mark(true);
     work()
 }
 
 /// Runs `work` without the mark. For the simulator, whose only thread also stands for the threads
 /// that may block.
 pub fn may_block<T>(work: impl FnOnce() -> T) -> T {
-    let _restore = Restore(IS_SHARED.replace(false));
+    let _restore = mark(false);
     work()
 }
 
-/// Restores the mark even after a panic, because the simulator catches panics.
-struct Restore(bool);
-
-impl Drop for Restore {
-    fn drop(&mut self) {
-        IS_SHARED.set(self.0);
-    }
+/// Sets the mark until the guard is dropped. That restores it even after a panic, which the
+/// simulator catches.
+fn mark(is_shared: bool) -> impl Drop {
+    DropGuard::new(IS_SHARED.replace(is_shared), |before| IS_SHARED.set(before))
 }
 
 pub(crate) fn assert_may_block(call: &str) {

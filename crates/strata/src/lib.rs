@@ -30,7 +30,6 @@ mod text;
 
 /// Parses this process's command line, runs the command, and returns its exit code. `commit`
 /// is the commit that the binary was built from, or empty.
-#[must_use]
 pub fn run_command_line(commit: &str) -> std::process::ExitCode {
     build_info::set_commit(commit);
     let outcome = match parser::parse(&Vec::from_iter(std::env::args_os())) {

@@ -17,7 +17,6 @@ use std::sync::Once;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use nix::fcntl::{Flock, FlockArg};
 use tempfile::TempPath;
 
 use crate::output;
@@ -110,8 +109,6 @@ pub struct OutputFile {
     /// The temporary path and the final path. `None` for a stream, a device or a pipe, because
     /// these are written directly.
     rename: Option<(TempPath, PathBuf)>,
-    /// The lock on the temporary file, if its file system supports locks.
-    _lock: Option<Flock<File>>,
 }
 
 impl OutputFile {
@@ -119,21 +116,13 @@ impl OutputFile {
     pub fn create(path: &Path, access: Access) -> io::Result<Self> {
         if let Some(stream) = stream_at(path) {
             let file = stream.reserve()?;
-            return Ok(OutputFile {
-                file,
-                rename: None,
-                _lock: None,
-            });
+            return Ok(OutputFile { file, rename: None });
         }
         let existing = fs::metadata(path).ok();
         if existing.as_ref().is_some_and(|found| !found.is_file()) {
             // Write directly to a device or pipe. If the path is a directory, `open` fails.
             let file = File::options().write(true).open(path)?;
-            return Ok(OutputFile {
-                file,
-                rename: None,
-                _lock: None,
-            });
+            return Ok(OutputFile { file, rename: None });
         }
         let path = follow_links(path)?;
         remove_abandoned(directory_of(&path));
@@ -162,8 +151,9 @@ impl OutputFile {
         if let Some(kept) = kept {
             file.set_permissions(kept.permissions())?;
         }
+        // The lock lasts until the file is closed. Some file systems support none.
+        let _ = file.try_lock();
         Ok(OutputFile {
-            _lock: Flock::lock(file.try_clone()?, FlockArg::LockExclusiveNonblock).ok(),
             file,
             rename: Some((temporary, path)),
         })
@@ -197,7 +187,7 @@ fn remove_abandoned(directory: &Path) {
         let age = found.modified().ok().and_then(|at| at.elapsed().ok());
         found.is_file() && (found.len() > 0 || age > Some(UNLOCKED_TIME_MAX))
     };
-    let is_unlocked = |file| Flock::lock(file, FlockArg::LockSharedNonblock).is_ok();
+    let is_unlocked = |file: File| file.try_lock_shared().is_ok();
     for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
         if is_temporary(&entry.file_name().to_string_lossy())
             && entry.metadata().is_ok_and(was_locked)

@@ -79,7 +79,7 @@ async fn tikv_client_raw_calls_work_while_regions_split_and_merge() {
 }
 
 /// Runs a minimal example against a test cluster.
-async fn example(endpoints: Vec<String>) -> tikv_client::Result<Option<Vec<u8>>> {
+async fn example(endpoints: Vec<String>) -> anyhow::Result<Option<Vec<u8>>> {
     let client = RawClient::new(endpoints).await?;
     client.put("greeting".to_owned(), "hello").await?;
     let value = client.get("greeting".to_owned()).await?;

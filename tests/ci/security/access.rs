@@ -6,10 +6,10 @@ use strata_proto::stratapb::change_access_request::Change;
 use strata_proto::stratapb::change_grant::Keys;
 use strata_proto::{PERMISSION_DENIED, QUOTA_EXCEEDED};
 use strata_tests::tls_flags;
-use strata_tests::{APPLICATIONS, Cluster, DEADLINE, SharingStep, eventually, eventually_sync};
-use tikv_client::{
-    CheckLevel, Config, Key, RawClient, Result, Transaction, TransactionClient, TransactionOptions,
-};
+use strata_tests::{APPLICATIONS, Cluster, SharingStep, eventually, eventually_sync};
+use tikv_client::{CheckLevel, Key, RawClient, Transaction, TransactionClient, TransactionOptions};
+
+type Result<T> = std::result::Result<T, Box<tikv_client::Error>>;
 
 /// The clients of one user, in API v1 or in one keyspace.
 struct Clients {
@@ -19,9 +19,7 @@ struct Clients {
 
 impl Clients {
     async fn connect(cluster: &Cluster, user: &str, keyspace: Option<&str>) -> Self {
-        let files = cluster.certificates_of(user);
-        let mut config = Config::default().with_timeout(DEADLINE);
-        config = config.with_security(files.ca, files.certificate, files.key);
+        let mut config = cluster.tikv_config(user);
         if let Some(keyspace) = keyspace {
             config = config.with_keyspace(keyspace);
         }
@@ -35,18 +33,19 @@ impl Clients {
 
     async fn begin(&self) -> Result<Transaction> {
         let options = TransactionOptions::new_optimistic().drop_check(CheckLevel::None);
-        self.transactions.begin_with_options(options).await
+        Ok(self.transactions.begin_with_options(options).await?)
     }
 
     async fn commit(&self, key: Key, value: &str) -> Result<()> {
         let mut txn = self.begin().await?;
         txn.put(key, value).await?;
-        txn.commit().await.map(drop)
+        txn.commit().await?;
+        Ok(())
     }
 
     async fn read(&self, key: Key) -> Result<Option<Vec<u8>>> {
         let mut txn = self.begin().await?;
-        txn.get(key).await
+        Ok(txn.get(key).await?)
     }
 
     async fn scan(&self, limit: u32) -> Result<Vec<Key>> {
@@ -57,13 +56,16 @@ impl Clients {
 
     async fn gc(&self) -> Result<bool> {
         let now = self.transactions.current_timestamp().await?;
-        self.transactions.gc(now).await
+        Ok(self.transactions.gc(now).await?)
     }
 }
 
 /// Repeats a call until it succeeds or is refused, and returns `None` if it is refused. The
 /// repetition is needed because the client may use up its own retries during a node's restart.
-async fn settled<T, F: Future<Output = Result<T>>>(call: impl Fn() -> F) -> Option<T> {
+async fn settled<T, E: ToString, F>(call: impl Fn() -> F) -> Option<T>
+where
+    F: Future<Output = std::result::Result<T, E>>,
+{
     eventually("a call to succeed or be refused", || async {
         match call().await {
             Ok(response) => Ok(Some(response)),
@@ -195,7 +197,7 @@ async fn keyspace_over_its_quota_refuses_only_its_own_puts_until_the_quota_is_re
     strata("quota set 1B --keyspace alice").expect(0);
     eventually("both kinds of puts to be refused", || async {
         for result in [
-            alice.raw.put(key(), "raw").await,
+            alice.raw.put(key(), "raw").await.map_err(Box::new),
             alice.commit(key(), "first").await,
         ] {
             ensure!(format!("{result:?}").contains(QUOTA_EXCEEDED), "{result:?}");

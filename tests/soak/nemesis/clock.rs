@@ -1,6 +1,6 @@
 //! Clock jumps and clock drift.
 
-use rand::Rng;
+use rand::RngExt;
 use std::time::Duration;
 use strata_tests::nemesis::pause_machine_of_leader;
 use strata_tests::nemesis::{ClientsOptions, NemesisOptions, run_nemesis};

@@ -1,6 +1,6 @@
 //! Packet loss and delay.
 
-use rand::Rng;
+use rand::RngExt;
 use std::time::Duration;
 use strata_tests::Impairment;
 use strata_tests::nemesis::{NemesisOptions, run_nemesis};

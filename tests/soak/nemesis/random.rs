@@ -1,6 +1,6 @@
 //! All kinds of faults combined, in an order that a seed determines.
 
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::SliceRandom;
 use std::collections::BTreeMap;
 use std::time::Duration;

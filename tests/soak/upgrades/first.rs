@@ -1,7 +1,7 @@
 //! Rolling upgrade from release 0.1.0 to this version, while clients write.
 
 use nix::sys::signal::Signal;
-use rand::{RngCore as _, SeedableRng as _};
+use rand::{Rng as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
 use strata_client::Error;
 use strata_tests::steps::upgrade::{released, wait_for_highest_level};

@@ -185,6 +185,13 @@ impl Cluster {
         CertificateFiles::in_dir(&dir)
     }
 
+    /// Returns the settings with which TiKV's Rust client connects as this user.
+    pub fn tikv_config(&self, user: &str) -> tikv_client::Config {
+        let files = self.certificates_of(user);
+        let config = tikv_client::Config::default().with_timeout(crate::DEADLINE);
+        config.with_security(files.ca, files.certificate, files.key)
+    }
+
     /// Makes the nodes and the test use the TLS settings of another cluster, if it has any.
     ///
     /// # Panics
@@ -541,7 +548,7 @@ async fn serve(client: &RawClient) -> Result<(), String> {
 
 fn output(spec: &NodeSpec) -> String {
     let bytes = std::fs::read(&spec.log).unwrap_or_default();
-    String::from_utf8_lossy(&bytes).into_owned()
+    String::from_utf8_lossy_owned(bytes)
 }
 
 fn tail(spec: &NodeSpec) -> String {

@@ -3,7 +3,7 @@
 
 use crate::{Cluster, ClusterOptions, SyncShim, eventually, eventually_sync, strata};
 use bytes::Bytes;
-use rand::{RngCore, SeedableRng};
+use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use serde_json::Value;
 use std::collections::BTreeSet;

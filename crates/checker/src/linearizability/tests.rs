@@ -5,7 +5,7 @@ mod brute;
 mod joint;
 
 use bytes::Bytes;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 use super::component::{components_of, informative};

@@ -10,7 +10,7 @@ use super::history::HistoryCache;
 use super::{ApiVersion, Retries, Snapshot, Transaction, TxnOptions, TxnResult};
 use crate::{Keyspace, Options, Result, Scheduler, Security, Timestamp};
 use parking_lot::Mutex;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use std::sync::Arc;
 use std::time::Duration;

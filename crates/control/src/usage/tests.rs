@@ -1,6 +1,6 @@
 //! Tests of the estimates against RocksDB, and of the rates.
 
-use rand::{RngCore as _, SeedableRng as _};
+use rand::{Rng as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
 use strata_keys::{PlainKey, Space};
 use strata_proto::metapb::Region;

@@ -212,8 +212,8 @@ fn with_etag(mut response: Response, version: Version) -> Response {
 
 /// Accepts a weak tag too. A proxy that compresses a value weakens its tag, but not its version.
 fn parse_etag(tag: &str) -> Option<Version> {
-    let quoted = tag.strip_prefix("W/").unwrap_or(tag);
-    quoted.strip_prefix('"')?.strip_suffix('"')?.parse().ok()
+    let quoted = tag.trim_prefix("W/");
+    quoted.strip_circumfix('"', '"')?.parse().ok()
 }
 
 fn absent() -> Problem {

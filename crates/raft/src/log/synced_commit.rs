@@ -99,11 +99,8 @@ impl SyncedCommit {
 
     /// Records that Readys up to `number` are synced.
     pub fn on_persist(&mut self, number: u64) {
-        while let Some((ready, commit)) = self.unsynced.front().copied()
-            && ready <= number
-        {
+        while let Some((_, commit)) = self.unsynced.pop_front_if(|(ready, _)| *ready <= number) {
             self.synced = self.synced.max(commit);
-            self.unsynced.pop_front();
         }
     }
 

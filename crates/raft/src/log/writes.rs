@@ -86,12 +86,8 @@ impl Writes {
     #[inline]
     pub fn synced(&mut self, number: u64) -> Option<Index> {
         let mut reached = None;
-        while let Some(record) = self.records.front() {
-            if record.number > number {
-                break;
-            }
+        while let Some(record) = self.records.pop_front_if(|record| record.number <= number) {
             reached = reached.max(record.snapshot).max(record.last);
-            self.records.pop_front();
         }
         reached
     }

@@ -23,7 +23,7 @@ mod transfer;
 use std::time::Duration;
 
 use bytes::Bytes;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use strata_planted_faults::planted;
 use strata_proto::eraftpb::{Entry, HardState, Message, MessageType};

@@ -69,7 +69,7 @@ impl Histogram {
 fn bucket_of(micros: u64) -> usize {
     // The bit length of `micros - 1` is the base-2 logarithm of `micros`, rounded up: 4 for 9 to
     // 16, and 5 for 17 to 32.
-    let bits = (u64::BITS - micros.saturating_sub(1).leading_zeros()) as usize;
+    let bits = micros.saturating_sub(1).bit_width() as usize;
     bits.saturating_sub(LOWEST_BOUND_LOG2).min(BOUNDS)
 }
 

@@ -6,6 +6,7 @@ pub(crate) mod progress;
 pub(crate) mod samples;
 pub(crate) mod write_stages;
 
+use std::mem::DropGuard;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -43,17 +44,13 @@ pub struct InProgress(Mutex<Vec<Duration>>);
 impl InProgress {
     /// Registers an operation, which ends when the guard is dropped.
     pub(crate) fn begin(&self, at: Duration) -> impl Drop + '_ {
-        struct Guard<'a>(&'a InProgress, Duration);
-        impl Drop for Guard<'_> {
-            fn drop(&mut self) {
-                let mut begun = self.0.0.lock();
-                if let Some(position) = begun.iter().position(|at| *at == self.1) {
-                    begun.swap_remove(position);
-                }
-            }
-        }
         self.0.lock().push(at);
-        Guard(self, at)
+        DropGuard::new(&self.0, move |begun| {
+            let mut begun = begun.lock();
+            if let Some(position) = begun.iter().position(|other| *other == at) {
+                begun.swap_remove(position);
+            }
+        })
     }
 
     /// Returns the start time of the oldest operation in progress.

@@ -268,10 +268,10 @@ impl<E: Engine> Peer<E> {
     /// no sync of their own, they count as synced too.
     pub(crate) fn on_persisted(&mut self, context: &mut StepContext<'_>, number: u64) {
         let mut last_synced = None;
-        while let Some(front) = self.unsynced.front()
-            && (front.number <= number || !front.must_sync)
+        while let Some(ready) = self
+            .unsynced
+            .pop_front_if(|ready| ready.number <= number || !ready.must_sync)
         {
-            let ready = self.unsynced.pop_front().expect("checked above");
             last_synced = Some(ready.number);
             for message in ready.messages {
                 self.send(context, message);

@@ -1,6 +1,6 @@
 //! Tests of the order in which messages leave the queue.
 
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use strata_proto::eraftpb::Entry;
 use strata_proto::stratapb::DataCommand;

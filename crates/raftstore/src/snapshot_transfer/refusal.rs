@@ -12,10 +12,7 @@ const REASON_BYTES_MAX: usize = 512;
 #[must_use]
 pub fn refusal(error: &SnapshotError) -> SnapshotReply {
     let mut reason = error.to_string().replace('\n', " ");
-    let end = (0..=REASON_BYTES_MAX.min(reason.len()))
-        .rev()
-        .find(|end| reason.is_char_boundary(*end));
-    reason.truncate(end.unwrap_or(0));
+    reason.truncate(reason.floor_char_boundary(REASON_BYTES_MAX));
     SnapshotReply {
         reply: Some(Reply::Refused(SnapshotRefusal {
             kind: kind_of(error).into(),

@@ -551,8 +551,7 @@ fn check_overlap(entries: &[LocalRegion]) -> Result<(), LoadError> {
         .filter(|region| region.id != SYSTEM_REGION_ID)
         .collect();
     regions.sort_by(|a, b| a.start_key.cmp(&b.start_key));
-    for pair in regions.windows(2) {
-        let (first, second) = (pair[0], pair[1]);
+    for &[first, second] in regions.array_windows() {
         if is_before(&second.start_key, &first.end_key) {
             return Err(LoadError::Overlap {
                 first: first.id,

@@ -100,7 +100,7 @@ impl BusyRegions {
         }
         if self.now < self.next_split_at {
             found.cuts.clear();
-            return Some(found).filter(|_| self.cuts >= FUTILE_SPLITS);
+            return (self.cuts >= FUTILE_SPLITS).then_some(found);
         }
         // Restart the observation, whether or not the split succeeds.
         self.periods.clear();

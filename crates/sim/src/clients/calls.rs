@@ -10,7 +10,7 @@ use std::sync::MutexGuard;
 use std::time::Duration;
 
 use bytes::Bytes;
-use rand::Rng;
+use rand::RngExt;
 use strata_proto::metapb::RegionEpoch;
 use strata_raftstore::{
     Error, RegionResponse, Reply, Request, RequestBody, RequestHeader, RequestToken, RequestWatch,

@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use rand::Rng;
+use rand::RngExt;
 
 use super::workload::{Mix, Workload};
 use super::{Client, ClientId};

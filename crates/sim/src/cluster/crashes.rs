@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use rand::Rng;
+use rand::RngExt;
 use strata_storage::EngineError;
 
 use crate::checks::violation::Violation;

@@ -12,7 +12,7 @@
 
 use std::time::Duration;
 
-use rand::Rng;
+use rand::RngExt;
 use strata_proto::raft_serverpb::RaftMessage;
 use strata_proto::stratapb::snapshot_reply::Reply;
 use strata_proto::stratapb::{SnapshotFrame, SnapshotReply};

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IndexedRandom;
 use strata_control::membership::{Dialer, Joined, Joiner, write_decisions};
 use strata_control::{Call, CallError, Clock, Origin, Reply, SystemCall, calls};

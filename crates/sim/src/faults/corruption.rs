@@ -1,6 +1,6 @@
 //! Corrupts a store's data engine. Production code finds the damage when it reads the corrupt keys.
 
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IndexedRandom;
 use rand_chacha::ChaCha8Rng;
 use strata_raftstore::SYSTEM_REGION_ID;

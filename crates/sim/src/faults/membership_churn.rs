@@ -5,7 +5,7 @@
 //! members on different stores than it started with. The final checks use the membership at the end
 //! of the run.
 
-use rand::Rng;
+use rand::RngExt;
 use rand_chacha::ChaCha8Rng;
 use strata_proto::metapb::{Peer, PeerRole, Region};
 use strata_raftstore::{PeerChange, PeerChangeKind, RequestBody};

@@ -26,7 +26,7 @@ pub(crate) mod store_changes;
 use std::time::Duration;
 
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use strata_raftstore::RequestBody;
 use strata_storage::Fault;

@@ -9,7 +9,7 @@
 
 use std::time::Duration;
 
-use rand::Rng;
+use rand::RngExt;
 use strata_control::membership::mark_new_cluster;
 use strata_raftstore::{
     CLIENT_CLUSTER_ID_LEVEL, ClusterLevel, KNOWN_LEVEL, StoreCore, StoreOptions,

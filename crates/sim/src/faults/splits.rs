@@ -11,7 +11,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use rand::Rng;
+use rand::RngExt;
 use rand_chacha::ChaCha8Rng;
 use strata_proto::metapb::Region;
 use strata_raftstore::SYSTEM_REGION_ID;

@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use rand::Rng;
+use rand::RngExt;
 use rand_chacha::ChaCha8Rng;
 use strata_proto::metapb::{NodeState, PeerRole, Region, RegionEpoch};
 use strata_proto::stratapb::change_cluster_request::Change;

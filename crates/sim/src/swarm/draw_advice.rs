@@ -1,7 +1,7 @@
 //! Draws an advice plan for a seed: one or two mishaps, which an operator repairs by following `strata why`.
 
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 use super::Plan;

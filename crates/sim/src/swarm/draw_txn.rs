@@ -6,7 +6,7 @@
 //! collection.
 
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 use super::draw::{ELASTIC_LEVEL, draw_merges};

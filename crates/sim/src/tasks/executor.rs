@@ -15,7 +15,7 @@ use std::time::Duration;
 use futures::channel::oneshot;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
-use rand::Rng;
+use rand::RngExt;
 
 use crate::checks::violation::Violation;
 use crate::cluster::guard::guarded;

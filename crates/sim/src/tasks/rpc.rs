@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures::channel::oneshot;
 use futures::future::{BoxFuture, Either, select};
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IndexedRandom;
 use strata_raftstore::SYSTEM_REGION_ID;
 

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures::channel::oneshot;
 use futures::future::{BoxFuture, join};
 use parking_lot::Mutex;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use strata_client::txn::ApiVersion;
 use strata_client::txn::backend::{Backend, Failure, Position, Request, Response};

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use rand::Rng;
+use rand::RngExt;
 use strata_client::{Timestamp, TxnError};
 use strata_proto::stratapb::update_gc::Change;
 use strata_proto::stratapb::{ServiceSafePoint, UpdateGc};

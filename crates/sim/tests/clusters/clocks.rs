@@ -1,7 +1,7 @@
 //! Locks and dates, measured in true time, while a clock jumps and region 1 changes its leader.
 
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use strata_client::txn::moment::Moment;
 use strata_client::txn::{Check, Conditional, LockError};

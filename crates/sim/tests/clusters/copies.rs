@@ -2,7 +2,7 @@
 //! wrongly considers itself reverted.
 
 use rand::seq::SliceRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use strata_proto::stratapb::change_cluster_request::Change;
 use strata_proto::stratapb::{HistoryMark, HistoryRequest, HistoryResponse};

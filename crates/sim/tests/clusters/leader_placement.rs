@@ -1,6 +1,6 @@
 //! Leaders go where they serve best, and stay there.
 
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use strata_control::Condition;
 use strata_control::calls::Call;

@@ -1,7 +1,7 @@
 //! Tests how stores execute merges. The tests send the steps that the scheduler would normally
 //! send.
 
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use strata_mutator::by_tier;
 use strata_proto::stratapb::MergeAttempt;

@@ -3,7 +3,7 @@
 //! fails.
 
 use crate::common::{SECOND, get_at, leader_at, move_leader, ms, started};
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use strata_raftstore::Error;
 use strata_sim::{

@@ -1,7 +1,7 @@
 //! A cluster survives the losses that its status promises, whatever else is wrong with it.
 
 use rand::seq::{IndexedRandom, SliceRandom};
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use strata_mutator::by_tier;
 use strata_raftstore::SYSTEM_REGION_ID;

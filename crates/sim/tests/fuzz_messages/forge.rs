@@ -15,7 +15,7 @@ use strata_storage::snapshot::{Offered, snapshot_id, to_raft};
 /// transport would drop such a message.
 pub fn forge(mutator: &mut Mutator, real: &RaftMessage) -> Option<RaftMessage> {
     let mut message = real.clone();
-    match rand::Rng::random_range(mutator.rng(), 0..8) {
+    match rand::RngExt::random_range(mutator.rng(), 0..8) {
         0 | 1 => return redecode(mutator, real),
         2..5 => message.message = Some(redecode(mutator, real.message.as_ref()?)?),
         5 => change_entry(mutator, message.message.as_mut()?)?,
@@ -40,9 +40,9 @@ fn change_entry(mutator: &mut Mutator, message: &mut Message) -> Option<()> {
         };
         message.entries.push(entry);
     }
-    let at = rand::Rng::random_range(mutator.rng(), 0..message.entries.len());
+    let at = rand::RngExt::random_range(mutator.rng(), 0..message.entries.len());
     let entry = &mut message.entries[at];
-    match rand::Rng::random_range(mutator.rng(), 0..4) {
+    match rand::RngExt::random_range(mutator.rng(), 0..4) {
         0 => *entry = redecode(mutator, entry)?,
         1 => {
             let kinds = [EntryType::EntryConfChange, EntryType::EntryConfChangeV2];
@@ -55,7 +55,7 @@ fn change_entry(mutator: &mut Mutator, message: &mut Message) -> Option<()> {
 
 /// Changes the region, peer or epoch of a message, or makes it claim that the peer was removed.
 fn change_address(mutator: &mut Mutator, message: &mut RaftMessage) {
-    match rand::Rng::random_range(mutator.rng(), 0..7) {
+    match rand::RngExt::random_range(mutator.rng(), 0..7) {
         0 => message.region_id = mutator.near(message.region_id),
         1 => message.is_tombstone = true,
         2 => message.message = None,

@@ -93,7 +93,7 @@ fn repeated_messages_cause_no_violation() {
                 let kept = kept.borrow();
                 for _ in 0..30.min(kept.len()) {
                     // Pick messages of any age, including those from terms that ended long ago.
-                    let at = rand::Rng::random_range(mutator.rng(), 0..kept.len());
+                    let at = rand::RngExt::random_range(mutator.rng(), 0..kept.len());
                     let (to, message) = &kept[at];
                     cluster.inject(*to, message.clone());
                     repeated += 1;
@@ -179,7 +179,7 @@ fn attack(cluster: &mut Cluster, mutator: &mut Mutator, kept: &Kept) {
             let kept = kept.borrow();
             let newest = kept.len().saturating_sub(200);
             let from = if mutator.one_in(4) { 0 } else { newest };
-            let at = rand::Rng::random_range(mutator.rng(), from..kept.len());
+            let at = rand::RngExt::random_range(mutator.rng(), from..kept.len());
             let (to, message) = &kept[at];
             if let Some(forged) = forge(mutator, message) {
                 cluster.inject(*to, forged);

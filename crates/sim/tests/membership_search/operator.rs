@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::{IndexedRandom, SliceRandom};
 use strata_control::membership::{mark_new_cluster, write_decisions};
 use strata_proto::metapb::NodeState;

@@ -413,7 +413,7 @@ fn in_use(path: &Path) -> DataDirError {
 /// Reads the beginning of a text file. Returns `None` if the file does not exist.
 fn read_text(file: &Path) -> Result<Option<String>, DataDirError> {
     let bytes = read_small(file, TEXT_BYTES_MAX)?;
-    Ok(bytes.map(|bytes| String::from_utf8_lossy(&bytes).into_owned()))
+    Ok(bytes.map(String::from_utf8_lossy_owned))
 }
 
 /// Refuses a path that is not a regular file, because opening a pipe would block until its other

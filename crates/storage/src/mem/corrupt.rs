@@ -7,14 +7,14 @@
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use parking_lot::RwLock;
+use parking_lot::RecursiveRwLock;
 
 use super::{MemEngine, Shared};
 use crate::damage::Damage;
 use crate::engine::{Cf, Direction, EngineError, Visitor};
 use crate::engine_range::EngineRange;
 
-pub(super) type CorruptRanges = Arc<RwLock<Vec<(Cf, EngineRange)>>>;
+pub(super) type CorruptRanges = Arc<RecursiveRwLock<Vec<(Cf, EngineRange)>>>;
 
 type Bounds<'a> = (&'a [u8], Option<&'a [u8]>);
 
@@ -51,7 +51,7 @@ impl MemEngine {
         end: &[u8],
         visit: Visitor<'_>,
     ) -> Result<(), EngineError> {
-        let state = self.shared.state.read_recursive();
+        let state = self.shared.state.read();
         self.shared.check_readable(&state, cf)?;
         let (family, range) = (&state.visible[cf.position()], (start, Some(end)));
         let _: ControlFlow<()> = family.scan(range, Direction::Forward, state.version, visit);
@@ -79,7 +79,7 @@ impl Shared {
         direction: Direction,
         scan: impl FnOnce(Bounds<'_>) -> ControlFlow<()>,
     ) -> Result<(), EngineError> {
-        let corrupt = self.corrupt.read_recursive();
+        let corrupt = self.corrupt.read();
         let overlapping = corrupt.iter().filter(|(of, range)| {
             let from = start.max(&range.start[..]);
             *of == cf && from < &range.end[..] && end.is_none_or(|end| from < end)

@@ -135,10 +135,7 @@ impl Family {
 
     /// Drops the values that no snapshot at version `oldest` or later can see.
     pub(super) fn prune_before(&mut self, oldest: Version) {
-        while let Some((version, _)) = self.superseded.front()
-            && *version <= oldest
-        {
-            let (version, key) = self.superseded.pop_front().expect("the front entry exists");
+        while let Some((version, key)) = self.superseded.pop_front_if(|(at, _)| *at <= oldest) {
             let Some(cell) = self.cells.get_mut(&key) else {
                 continue;
             };

@@ -23,8 +23,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use parking_lot::{Mutex, RwLock};
-use rand::Rng;
+use parking_lot::{Mutex, RecursiveRwLock};
+use rand::RngExt;
 use strata_planted_faults::planted;
 
 use crate::batch::{Change, WriteBatch};
@@ -60,7 +60,7 @@ pub struct MemEngine {
 
 struct Shared {
     kind: EngineKind,
-    state: RwLock<State>,
+    state: RecursiveRwLock<State>,
     /// Number of open snapshots at each version. It has a separate lock so that a snapshot can be
     /// dropped during a scan.
     snapshots: Mutex<BTreeMap<Version, usize>>,
@@ -136,7 +136,7 @@ impl MemEngine {
     /// Simulates a power cut. Returns a new engine with the synced batches and a random prefix of
     /// the unsynced ones. Afterwards, calls on `self` and its clones return `Crashed`.
     #[must_use]
-    pub fn crash(&self, rng: &mut impl Rng) -> Self {
+    pub fn crash(&self, rng: &mut impl RngExt) -> Self {
         let kept = rng.random_range(0..=self.unsynced_len());
         self.crash_keeping(kept)
     }
@@ -187,7 +187,7 @@ impl MemEngine {
         Self {
             shared: Arc::new(Shared {
                 kind,
-                state: RwLock::new(State {
+                state: RecursiveRwLock::new(State {
                     visible,
                     durable,
                     ..State::default()
@@ -275,7 +275,7 @@ impl Shared {
     }
 
     fn get(&self, at: Option<Version>, cf: Cf, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        let state = self.state.read_recursive();
+        let state = self.state.read();
         self.check_readable(&state, cf)?;
         self.check_key(cf, key)?;
         let at = at.unwrap_or(state.version);
@@ -290,7 +290,7 @@ impl Shared {
         direction: Direction,
         visit: Visitor<'_>,
     ) -> Result<(), EngineError> {
-        let state = self.state.read_recursive();
+        let state = self.state.read();
         self.check_readable(&state, cf)?;
         let at = at.unwrap_or(state.version);
         self.scan_to_corruption(cf, range, direction, |range| {
@@ -409,7 +409,7 @@ impl Engine for MemEngine {
     }
 
     fn snapshot(&self) -> MemSnapshot {
-        let state = self.shared.state.read_recursive();
+        let state = self.shared.state.read();
         let version = state.version;
         *self.shared.snapshots.lock().entry(version).or_default() += 1;
         MemSnapshot {
@@ -436,7 +436,7 @@ pub struct MemDurable<'a> {
 impl ReadView for MemDurable<'_> {
     fn get(&self, cf: Cf, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
         self.engine.shared.check_family(cf)?;
-        let state = self.engine.shared.state.read_recursive();
+        let state = self.engine.shared.state.read();
         Ok(state.durable[cf.position()].get(key).cloned())
     }
 
@@ -449,7 +449,7 @@ impl ReadView for MemDurable<'_> {
         visit: Visitor<'_>,
     ) -> Result<(), EngineError> {
         self.engine.shared.check_family(cf)?;
-        let state = self.engine.shared.state.read_recursive();
+        let state = self.engine.shared.state.read();
         let family = Family::from_plain(&state.durable[cf.position()]);
         let _: ControlFlow<()> = family.scan((start, end), direction, 0, visit);
         Ok(())

@@ -96,7 +96,7 @@ pub(super) struct LiveValues {
 
 /// The key of a value other than a log entry. Every such key that the store writes fits in the
 /// `SmallVec`'s inline buffer, so a lookup does not have to follow a pointer to the heap.
-type RecordKey = SmallVec<[u8; 24]>;
+type RecordKey = SmallVec<u8, 24>;
 
 /// The locations of one region's entries.
 #[derive(Clone, Debug, Default)]
@@ -217,7 +217,7 @@ impl Index {
                 match self.records.get_mut(key) {
                     Some(found) => Some(std::mem::replace(found, held).0),
                     None => {
-                        self.records.insert(RecordKey::from_slice(key), held);
+                        self.records.insert(RecordKey::from(key), held);
                         None
                     }
                 }

@@ -154,7 +154,7 @@ fn just_before(mut key: Vec<u8>) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     use super::*;
     use crate::engine::{Cf, Direction, Durability, ReadView};

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rand::Rng;
+use rand::RngExt;
 use strata_proto::stratapb::SnapshotForm;
 
 use super::error::SnapshotError;
@@ -177,7 +177,7 @@ impl MemFiles {
 
     /// Simulates a power cut, and returns the files that the restarted node finds.
     #[must_use]
-    pub fn crash(&self, rng: &mut impl Rng) -> Self {
+    pub fn crash(&self, rng: &mut impl RngExt) -> Self {
         let mut state = self.take();
         for change in std::mem::take(&mut state.unsynced) {
             if rng.random_bool(0.5) {

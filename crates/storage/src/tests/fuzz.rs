@@ -7,7 +7,7 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use prost::Message;
-use rand::Rng;
+use rand::RngExt;
 use strata_keys::memcomparable;
 use strata_mutator::{Mutator, run};
 use strata_proto::eraftpb::{Entry, HardState};

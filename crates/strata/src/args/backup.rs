@@ -10,7 +10,7 @@ use strata_server::config::{Setting, Size};
 use super::time::{self, At, Moment};
 
 pub(super) fn rate(word: &str) -> Result<NonZeroU64, String> {
-    let size = Size::parse(word.strip_suffix("/s").unwrap_or(word))?;
+    let size = Size::parse(word.trim_suffix("/s"))?;
     NonZeroU64::new(size.0).ok_or_else(|| "the rate must be greater than 0".into())
 }
 

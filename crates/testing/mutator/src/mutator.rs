@@ -1,6 +1,6 @@
 //! Generates random input: boundary values, noise, and mutations of a given input.
 
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 use crate::wire::{self, Field, Value};

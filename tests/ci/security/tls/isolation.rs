@@ -1,7 +1,7 @@
 //! Runs the commands in `docs/security.md`, and checks what the two applications in that guide are
 //! then allowed to do.
 
-use rand::{RngCore as _, SeedableRng as _};
+use rand::{Rng as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
 use strata_tests::tls_flags;
 use strata_tests::{eventually_sync, strata};

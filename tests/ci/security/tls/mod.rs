@@ -18,7 +18,6 @@ use strata_tests::tls_flags;
 use strata_tests::{
     Cluster, ClusterOptions, DEADLINE, eventually, eventually_sync, http_get, strata,
 };
-use tikv_client::Config;
 
 use strata_tests::Up;
 
@@ -111,11 +110,7 @@ async fn published_rust_client_and_cli_work_over_tls() {
     };
     let cluster = Cluster::start_with(options.stable()).await;
     let files = cluster.certificates_of("shop");
-    let config = Config::default().with_timeout(DEADLINE).with_security(
-        &files.ca,
-        &files.certificate,
-        &files.key,
-    );
+    let config = cluster.tikv_config("shop");
     let client = tikv_client::RawClient::new_with_config(cluster.endpoints(), config);
     let client = client.await.unwrap();
     client.put("k".to_owned(), "v").await.unwrap();

@@ -5,7 +5,7 @@
 use std::fs;
 
 use bytes::Bytes;
-use rand::{RngCore, SeedableRng};
+use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use strata_proto::kvrpcpb::{Context, RawGetRequest};
 use strata_proto::pdpb::pd_client::PdClient;

@@ -3,7 +3,7 @@
 //! The expected data comes from the Go client's own record of its commits (`txn/ledger.go`).
 
 use bytes::Bytes;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use serde_json::Value;
 use std::collections::BTreeMap;

@@ -2,7 +2,7 @@
 //! balance.
 
 use super::{Client, Mode, OPTIMISTIC, Protocol, txn_cluster};
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
@@ -24,7 +24,7 @@ fn balance(value: &[u8]) -> i64 {
     i64::from_be_bytes(value.try_into().unwrap())
 }
 
-async fn transfer(client: &Client, mode: Mode, random: &mut ChaCha8Rng) -> Result<(), Error> {
+async fn transfer(client: &Client, mode: Mode, random: &mut ChaCha8Rng) -> Result<(), Box<Error>> {
     let from = random.random_range(0..ACCOUNTS);
     // Choose a nearby account, so that the two accounts are often in the same region. 1PC is
     // possible only within one region.
@@ -46,12 +46,12 @@ async fn transfer(client: &Client, mode: Mode, random: &mut ChaCha8Rng) -> Resul
             Err(error) if mode.pessimistic || proves_failure(&error) => error,
             // The commit's outcome is unknown, so do not roll back. The next transaction that
             // encounters the locks resolves them.
-            Err(error) => return Err(error),
+            Err(error) => return Err(error.into()),
         },
     };
     // Ignore errors. The rollback fails if a node is down, and the locks then expire.
     let _ = txn.rollback().await;
-    Err(error)
+    Err(error.into())
 }
 
 /// Returns whether a commit failed because of another transaction's write or lock. Such a commit
@@ -62,7 +62,7 @@ fn proves_failure(error: &Error) -> bool {
     causes.iter().any(|cause| text.contains(cause))
 }
 
-async fn audit(client: &Client) -> Result<(), Error> {
+async fn audit(client: &Client) -> Result<(), Box<Error>> {
     let mut snapshot = client.at(&client.0.current_timestamp().await?);
     let found = snapshot
         .scan(account(0)..account(ACCOUNTS), u32::MAX)

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use crate::{eventually, eventually_sync};
 use bytes::Bytes;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
 use strata_client::txn::{ApiVersion, CommitMode, TxnOptions};
 use strata_client::{RawClient, TxnClient, TxnError};

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::eventually;
 use bytes::Bytes;
-use rand::{RngCore as _, SeedableRng as _};
+use rand::{Rng as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
 use strata_client::RawClient;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};

@@ -28,10 +28,8 @@ async fn repository_of_format_1_still_restores() {
         progress: &(),
     };
     let (status, _) = repository.verify(options.scratch, &()).await.unwrap();
-    assert_eq!(
-        status.intervals,
-        [471_500_290_651_848_705..=471_500_291_151_757_313]
-    );
+    let covered = 471_500_290_651_848_705..=471_500_291_151_757_313;
+    assert_eq!(status.intervals, [covered]);
     assert!(repository.view().await.unwrap().hint.is_some());
     for (at, names, expected) in [
         (Some(status.erasures[0].after_ts), 0, "a0 e0 r0 s0"),

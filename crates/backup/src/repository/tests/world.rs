@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::LocalBoxFuture;
-use rand::Rng;
+use rand::RngExt;
 use strata_mutator::Mutator;
 use strata_proto::stratapb::{ArchiveHeader, BackupReport, StoredPair};
 use tokio::sync::Notify;

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use strata_proto::eraftpb::{ConfChangeV2, ConfState, Message, MessageType};
 use strata_raft::{Error, Index, PeerId, RawNode, Role, SnapshotStatus, Storage, Term};

@@ -8,7 +8,7 @@
 
 use std::collections::BTreeMap;
 
-use rand::Rng;
+use rand::RngExt;
 use strata_raft::{Config, PeerId, RawNode};
 
 use super::disk::{BOOTSTRAP, Image};

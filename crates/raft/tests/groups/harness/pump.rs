@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use bytes::Buf;
 use prost::Message as _;
-use rand::Rng;
+use rand::RngExt;
 use strata_proto::eraftpb::{
     ConfChange, ConfChangeSingle, ConfChangeV2, Entry, EntryType, Snapshot,
 };

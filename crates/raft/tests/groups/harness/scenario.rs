@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use rand::Rng;
+use rand::RngExt;
 use strata_proto::eraftpb::MessageType;
 use strata_raft::{Index, PeerId, Role, Term};
 

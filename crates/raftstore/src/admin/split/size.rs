@@ -191,7 +191,7 @@ mod tests {
     /// Writes 8 MB to keys 0 to 7,999, and deletes the keys in `deleted` without compacting them
     /// away. Returns the number of live keys in each part after a split with a limit of 2 MB.
     fn parts_after_deleting(deleted: std::ops::Range<usize>) -> Vec<usize> {
-        use rand::{RngCore as _, SeedableRng as _};
+        use rand::{Rng as _, SeedableRng as _};
         let dir = tempfile::tempdir().unwrap();
         let kv = RocksEngine::open(dir.path(), &EngineOptions::default()).unwrap();
         let key = |n: usize| keys::data_key(format!("log/{n:08}").as_bytes());
@@ -231,7 +231,7 @@ mod tests {
 
     #[test]
     fn region_of_large_values_splits_until_no_part_exceeds_the_limit() {
-        use rand::{RngCore as _, SeedableRng as _};
+        use rand::{Rng as _, SeedableRng as _};
         const VALUE_BYTES: usize = 60_000;
         let dir = tempfile::tempdir().unwrap();
         let kv = RocksEngine::open(dir.path(), &EngineOptions::default()).unwrap();

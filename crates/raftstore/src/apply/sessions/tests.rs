@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::sync::mpsc::channel;
 use std::time::Duration;
 
-use prost::Message as _;
 use strata_proto::eraftpb::{Entry, HardState};
 use strata_proto::metapb::{Peer, Region, RegionEpoch};
 use strata_proto::raft_serverpb::RegionLocalState;

@@ -1,7 +1,6 @@
 //! Two replicas apply entries with arbitrary bytes. They must produce the same result, or stop at
 //! the same entry with the same error. They must never panic.
 
-use prost::Message as _;
 use strata_mutator::{Mutator, run};
 use strata_proto::eraftpb::{ConfChangeV2, EntryType};
 use strata_proto::metapb::{Peer, Region, RegionEpoch};

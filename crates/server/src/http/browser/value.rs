@@ -32,8 +32,7 @@ pub(super) fn text(value: &[u8]) -> String {
 }
 
 fn cut(text: &str, bytes_max: usize) -> String {
-    let end = (0..=bytes_max.min(text.len())).rfind(|end| text.is_char_boundary(*end));
-    match text.split_at(end.unwrap_or(0)) {
+    match text.split_at(text.floor_char_boundary(bytes_max)) {
         (whole, "") => whole.to_owned(),
         (beginning, _) => format!("{beginning}\n… (the rest is not shown)"),
     }

@@ -195,7 +195,7 @@ async fn forwarding_recovers_from_invalid_leader_hints() {
         let left = Arc::new(AtomicU64::new(2));
         let count = left.clone();
         let lie: Lie = Arc::new(move || {
-            let before = count.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| {
+            let before = count.try_update(Ordering::Relaxed, Ordering::Relaxed, |left| {
                 left.checked_sub(1)
             });
             before.is_ok().then(|| not_leader(wrong))

@@ -305,7 +305,7 @@ async fn deletion_empties_all_regions_of_a_keyspace_and_leaves_other_keyspaces_i
         }
     })
     .await;
-    let keys = [b'r', b'x'].map(|mode| {
+    let keys = b"rx".map(|mode| {
         [(0, b"z"), (1, b"a"), (1, b"z"), (2, b"a")].map(|(id, rest)| key(mode, id, rest))
     });
     for key in keys.as_flattened() {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::{Either, select};
 use parking_lot::Mutex;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use strata_client::txn::{Check, Conditional, LockError, LockOptions, TxnResult};
 use strata_client::{TxnClient, TxnError};

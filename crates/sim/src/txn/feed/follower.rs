@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use rand::Rng;
+use rand::RngExt;
 use strata_client::txn::feed::{
     Erasure, Feed, FeedError, FeedOptions, FeedPage, FeedPosition, FeedRange, FeedSpace, Round,
     Sink,

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::{Either, select};
-use rand::Rng;
+use rand::RngExt;
 use strata_client::txn::TxnResult;
 use strata_client::{Scan, Timestamp, TxnClient};
 

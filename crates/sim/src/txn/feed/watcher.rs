@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use futures::{StreamExt, stream};
-use rand::Rng;
+use rand::RngExt;
 use strata_client::Timestamp;
 use strata_client::txn::feed::FeedSpace;
 use strata_client::txn::{ApiVersion, WatchEvent, WatchOptions};

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IndexedRandom;
 use strata_client::txn::feed::FeedSpace;
 use strata_keys::{Mode, memcomparable};

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use rand::Rng;
+use rand::RngExt;
 use strata_client::txn::backend::{Backend, Request, Response};
 use strata_proto::kvrpcpb::{
     CheckSecondaryLocksRequest, LockInfo, PessimisticRollbackRequest, ResolveLockRequest,

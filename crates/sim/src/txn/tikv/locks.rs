@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use rand::Rng;
+use rand::RngExt;
 use strata_client::txn::backend::{Backend, Request, Response};
 use strata_proto::kvrpcpb::{LockInfo, Mutation, Op, PessimisticLockRequest, ResolveLockRequest};
 

@@ -2,7 +2,7 @@
 //! classify the failure as damage. The classification matters, because only damage triggers the
 //! node's automatic repair.
 
-use rand::{RngCore, SeedableRng};
+use rand::{Rng, SeedableRng};
 
 use super::*;
 use crate::{Damage, MemEngine};

@@ -3,7 +3,7 @@
 //! The recovered state must be the state after the last synced batch, or after a later batch. The
 //! tests keep all of these states for comparison.
 
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 use strata_mutator::by_tier;

@@ -6,7 +6,7 @@
 //! power cut, the marker may be missing or stale. Even then, only the last record can be treated as
 //! torn.
 
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 use strata_mutator::by_tier;

@@ -1,6 +1,6 @@
 //! Generates random batches, both realistic ones and ones that no peer would write.
 
-use rand::Rng;
+use rand::RngExt;
 use rand_chacha::ChaCha8Rng;
 
 use crate::batch::WriteBatch;

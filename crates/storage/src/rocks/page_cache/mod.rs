@@ -80,20 +80,12 @@ pub(super) fn attempt<T>(
     if !begin() {
         options.set_read_tier(ReadTier::BlockCache);
     }
-    let _guard = EndOnPanic;
+    // The runtime catches the panic of a task and reuses its thread. If the attempt stayed open, the file
+    // system would refuse that thread's later reads.
+    let _end_on_panic = std::mem::DropGuard::new((), |()| _ = end());
     let result = read(options);
     match end() {
         true => Err(EngineError::NotCached),
         false => result,
-    }
-}
-
-/// Ends the attempt if the read panics. The runtime catches the panic of a task and reuses its thread. If
-/// the attempt stayed open, the file system would refuse that thread's later reads.
-struct EndOnPanic;
-
-impl Drop for EndOnPanic {
-    fn drop(&mut self) {
-        end();
     }
 }

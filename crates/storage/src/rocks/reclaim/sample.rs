@@ -1,7 +1,7 @@
 //! A sample of the expiry times in a span of raw values, weighted by bytes.
 
 use bytes::Bytes;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
 
 use crate::live_spans::LiveSpan;

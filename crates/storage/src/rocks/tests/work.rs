@@ -1,7 +1,7 @@
 //! Helpers for tests that measure work with RocksDB's performance counters.
 
 use bytes::Bytes;
-use rand::{RngCore as _, SeedableRng as _};
+use rand::{Rng as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
 use rocksdb::{PerfContext, PerfMetric};
 use tempfile::TempDir;

@@ -1,7 +1,7 @@
 //! Fuzzes snapshot metadata, file names, chunks and stored files.
 
 use prost::Message;
-use rand::Rng;
+use rand::RngExt;
 use strata_mutator::{Mutator, run};
 use strata_proto::eraftpb::Snapshot;
 use strata_proto::stratapb::{SnapshotChunk, SnapshotForm};

@@ -1,6 +1,6 @@
 //! Tests of receiving snapshots: invalid chunks, restarts, power cuts and incorrect metadata.
 
-use rand::Rng;
+use rand::RngExt;
 use strata_proto::stratapb::SnapshotChunk;
 
 use super::*;

@@ -68,7 +68,7 @@ fn large(dir: &Path) -> (Node, SnapshotManager<DiskFiles>, Generator<DiskEngine>
     fill(&from.engines.kv);
     let mut rng = rng(1);
     for number in 0..1200 {
-        let value: Vec<u8> = (0..4096).map(|_| rand::Rng::random(&mut rng)).collect();
+        let value: Vec<u8> = (0..4096).map(|_| rand::RngExt::random(&mut rng)).collect();
         let mut batch = WriteBatch::new();
         batch.put(Cf::Raw, format!("zbig{number:04}"), value);
         from.engines.kv.write(&batch, Durability::Unsynced).unwrap();

@@ -8,7 +8,7 @@ use super::{Plan, command_line};
 use crate::args::{Global, IteratorArgs};
 use crate::exit::{Failure, Outcome};
 use crate::output;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use serde_json::json;
 use std::ops::ControlFlow;

@@ -10,7 +10,7 @@ use super::txn;
 use crate::args::{Api, Target};
 use crate::exit::Failure;
 use bytes::Bytes;
-use rand::Rng;
+use rand::RngExt;
 
 /// A kind of call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -100,7 +100,7 @@ impl Kind {
     }
 
     /// Replaces the contents of `chosen` with random keys for one call.
-    pub fn choose(self, plan: &Plan, random: &mut impl Rng, chosen: &mut Vec<u64>) {
+    pub fn choose(self, plan: &Plan, random: &mut impl RngExt, chosen: &mut Vec<u64>) {
         chosen.clear();
         match self {
             Kind::Put | Kind::Get | Kind::TxnPut(_) | Kind::TxnGet(_) | Kind::Timestamp => {

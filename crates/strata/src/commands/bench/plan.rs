@@ -14,7 +14,7 @@ use crate::args::LoadArgs;
 use crate::exit::Failure;
 use crate::spread;
 use bytes::Bytes;
-use rand::{RngCore, SeedableRng};
+use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use std::ops::Range;
 use strata_client::RegionInfo;

@@ -3,7 +3,7 @@
 use super::Run;
 use super::plan::Plan;
 use bytes::Bytes;
-use rand::Rng;
+use rand::RngExt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};

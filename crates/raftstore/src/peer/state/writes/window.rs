@@ -143,16 +143,13 @@ impl WriteWindow {
         }
         self.period.is_busy = is_busy;
         let (mut executed, mut had_gathered) = (0, false);
-        while let Some(first) = self.entries.front()
-            && first.index <= index
-        {
+        while let Some(first) = self.entries.pop_front_if(|first| first.index <= index) {
             self.inflight_writes -= first.writes;
             self.flood
                 .get_or_insert_default()
                 .on_applied(first.bytes, first.proposed_at, now);
             executed += first.writes;
             had_gathered |= first.proposed_at < self.resumed_at;
-            self.entries.pop_front();
         }
         assert!(
             !self.entries.is_empty() || self.inflight_writes == 0,

@@ -6,7 +6,7 @@ use crate::commands::check::workload::{exit_on_interrupt, interrupted};
 use crate::exit::Failure;
 use crate::{connect, spread};
 use bytes::Bytes;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};

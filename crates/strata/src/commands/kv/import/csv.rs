@@ -10,7 +10,7 @@ use csv::{ByteRecord, ReaderBuilder};
 use csv_core::ReadRecordResult;
 
 /// Separators to try if none is specified.
-const SEPARATORS: [u8; 4] = [b',', b';', b'\t', b'|'];
+const SEPARATORS: [u8; 4] = *b",;\t|";
 /// Number of rows that are inspected to find the separator and the header.
 const FIRST_ROWS: usize = 64;
 /// Maximum number of cells in a row.

@@ -112,7 +112,7 @@ fn whole_lines(head: &[u8], is_all: bool) -> Vec<(usize, &[u8])> {
         lines.pop();
     }
     for (_, line) in &mut lines {
-        *line = line.strip_suffix(b"\r").unwrap_or(line);
+        *line = line.trim_suffix(b"\r");
     }
     lines.retain(|(_, line)| !line.trim_ascii().is_empty());
     lines
@@ -146,7 +146,7 @@ pub fn check_no_header(head: &[u8], is_all: bool) -> Result<(), String> {
 /// Detects a file whose lines end with a bare `\r`, as written by old Mac programs. The whole file
 /// would otherwise be read as a single line.
 fn bare_carriage_returns(head: &[u8]) -> Option<String> {
-    let trimmed = head.strip_suffix(b"\r").unwrap_or(head);
+    let trimmed = head.trim_suffix(b"\r");
     let is_one = trimmed.contains(&b'\r') && !head.contains(&b'\n');
     is_one
         .then(|| "its lines appear to end with a bare \\r, which is supported only for CSV".into())

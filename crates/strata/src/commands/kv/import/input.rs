@@ -94,7 +94,7 @@ impl Input {
 
     /// Returns the first 64 KiB without any byte-order mark, and whether that is the whole input.
     pub fn head(&self) -> (&[u8], bool) {
-        let head = self.head.strip_prefix(BOM).unwrap_or(&self.head);
+        let head = self.head.trim_prefix(BOM);
         (head, self.is_short)
     }
 

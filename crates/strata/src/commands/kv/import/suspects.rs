@@ -30,7 +30,7 @@ impl Suspects {
             self.first_empty_line = self.first_empty_line.or(is_prose(&row.key).then_some(line));
         }
         let key = row.key.trim_ascii();
-        let key = key.strip_suffix(b":").unwrap_or(key);
+        let key = key.trim_suffix(b":");
         let is_total = TOTALS.iter().any(|word| key.eq_ignore_ascii_case(word));
         self.total_line = is_total.then_some(line);
     }
