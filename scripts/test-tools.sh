@@ -1,16 +1,17 @@
 #!/usr/bin/env bash
-# Installs the named test tools if they are missing, and fails if it cannot.
+# Installs the named test tools if they are missing, and fails if it cannot. Of Go, Java with Maven, and
+# Python, it only checks the version.
 #
-#   scripts/test-tools.sh nextest|chromium|clang-tidy|promtool|go|java|minio|haproxy|nginx|openapi-generator|actionlint|cargo-deny|systemd-analyze|llvm-profdata...
+#   scripts/test-tools.sh nextest|chromium|clang-tidy-22|promtool|go|java|python3|python3.11|minio|haproxy|nginx|openapi-generator|actionlint|cargo-deny|systemd-analyze|llvm-profdata...
 set -euo pipefail
 
 cache=${STRATA_CACHE:-$HOME/.cache/strata}
 nextest_version=0.9.132
 deny_version=0.19.0
-semver_checks_version=0.47.0
+semver_checks_version=0.52.0
 actionlint_version=1.7.12
 schemathesis_version=4.32.5
-openapi_generator_version=7.14.0
+openapi_generator_version=7.29.0
 minio_version=2025.01.20.14.49.07
 mkdir -p "$cache/bin"
 PATH=$cache/bin:$PATH
@@ -39,16 +40,15 @@ install_nextest() {
     fi
 }
 
-# From 1.21 on, Go downloads the toolchain that a module names. Debian 12 has 1.19.
-has_go() { has go && [ -n "$(go env GOTOOLCHAIN)" ]; }
-install_go() {
-    if has micromamba && micromamba create -qy -p "$cache/go" -c conda-forge go-nocgo; then
-        ln -sf "$cache/go/bin/go" "$cache/bin/"
-    else
-        apt_install golang-go
-    fi
-    hash -r
-    has_go || { echo "test tools: install Go 1.21 or later" >&2; exit 1; }
+#   require NAME VERSION COMMAND...
+#
+# Fails unless the first number that the command prints is at least VERSION.
+require() {
+    local have
+    have=$("${@:3}" 2>/dev/null | grep -oE '[0-9]+(\.[0-9]+)*' | sed -n 1p) || true
+    printf '%s\n' "$2" "$have" | sort -CV && return
+    echo "test tools: install $1 $2 or later; found: ${have:-none}" >&2
+    exit 1
 }
 
 # The format of profiles changes with LLVM's version, so the tool must have that of the Rust compiler.
@@ -66,8 +66,7 @@ install_profdata() {
     version=$(rustc -vV | sed -n 's/^LLVM version: \([0-9]*\).*/\1/p')
     if link_profdata "$version"; then return; fi
     if has rustup && rustup component add llvm-tools && link_profdata "$version"; then return; fi
-    if apt_install "llvm-$version" && link_profdata "$version"; then return; fi
-    echo "test tools: install llvm-profdata of LLVM $version" >&2
+    echo "test tools: install llvm-profdata of LLVM $version: rustup component add llvm-tools" >&2
     exit 1
 }
 
@@ -95,8 +94,8 @@ install_openapi_generator() {
     if [ ! -f "$jar" ]; then
         echo "test tools: installing openapi-generator" >&2
         python3 -m venv --clear "$dir"
-        "$dir/bin/pip" install --quiet --disable-pip-version-check pydantic==2.12.5 python-dateutil==2.9.0.post0 urllib3==2.5.0
-        (cd "$scratch" && mvn --batch-mode --quiet org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy \
+        "$dir/bin/pip" install --quiet --disable-pip-version-check pydantic==2.14.4 python-dateutil==4.0.0 urllib3==2.8.1
+        (cd "$scratch" && mvn --batch-mode --quiet org.apache.maven.plugins:maven-dependency-plugin:3.11.0:copy \
             "-Dartifact=org.openapitools:openapi-generator-cli:$openapi_generator_version" "-DoutputDirectory=$dir")
     fi
     printf '#!/usr/bin/env bash\nexec java -jar %q "$@"\n' "$jar" >"$cache/bin/openapi-generator"
@@ -145,7 +144,7 @@ for tool; do
     nextest) has cargo-nextest || install_nextest ;;
     promtool) has promtool || install_promtool ;;
     cargo-deny) has "$tool" || from_conda "$tool" "$deny_version" || from_cargo "$tool" "$deny_version" ;;
-    cargo-semver-checks) has "$tool" || from_cargo "$tool" "$semver_checks_version" ;;
+    cargo-semver-checks) [[ $("$tool" --version 2>&1) = *" $semver_checks_version" ]] || from_cargo "$tool" "$semver_checks_version" ;;
     actionlint)
         has "$tool" || from_conda "$tool" "$actionlint_version" ||
             GOBIN=$cache/bin go install "github.com/rhysd/actionlint/cmd/actionlint@v$actionlint_version"
@@ -155,8 +154,13 @@ for tool; do
     schemathesis) install_schemathesis ;;
     llvm-profdata) install_profdata ;;
     minio) install_minio ;;
-    go) has_go || install_go ;;
-    java) { has javac && has mvn; } || apt_install default-jdk-headless maven ;;
+    go) require Go 1.27 go version ;;
+    python3) require Python 3.15 python3 --version ;;
+    python3.11) /usr/bin/python3.11 -c 'import ensurepip' 2>/dev/null || apt_install python3.11-venv ;;
+    java)
+        require Java 25 javac --version
+        require Maven 3.10 mvn --batch-mode --version
+        ;;
     systemd-analyze) has systemd-analyze || apt_install systemd ;;
     *) has "$tool" || apt_install "$tool" ;;
     esac

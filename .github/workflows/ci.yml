@@ -42,7 +42,7 @@ jobs:
     container:
       # The scripts install Debian packages. Instruction counts depend on the compiler, so this
       # is the one in scripts/bench/benchmarks.json.
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
       # Tests create namespaces and mounts as root, and killed nodes must be reaped.
       options: --privileged --init --shm-size=2g
     steps:
@@ -58,19 +58,35 @@ jobs:
         run: |
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
           apt-get update
-          apt-get install -y --no-install-recommends default-jdk-headless maven procps python3-venv zstd
+          apt-get install -y --no-install-recommends procps zstd
           rustup component add clippy rustfmt
 
       - uses: actions/setup-go@v6
         with:
-          go-version: "1.26"
+          go-version: "1.27"
           cache-dependency-path: tests/clients/*/go.sum
 
-      # For MinIO and the linters.
+      - uses: actions/setup-java@v5
+        with:
+          distribution: temurin
+          java-version: "25"
+
+      # For GCC, Python, MinIO and the linters.
       - uses: mamba-org/setup-micromamba@v2
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
+
+      - name: Install GCC, Python and Maven
+        env:
+          MAVEN: 3.10.3
+        run: |
+          scripts/install-gcc.sh /usr/local
+          micromamba create -qy -p /opt/python -c conda-forge "python=$(cat .python-version)"
+          ln -s /opt/python/bin/python3 /usr/local/bin/
+          curl -fsSL "https://repo.maven.apache.org/maven2/org/apache/maven/apache-maven/$MAVEN/apache-maven-$MAVEN-bin.tar.gz" |
+            tar -xz -C /opt
+          ln -s "/opt/apache-maven-$MAVEN/bin/mvn" /usr/local/bin/
 
       - uses: actions/cache@v5
         with:

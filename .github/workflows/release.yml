@@ -30,12 +30,24 @@ jobs:
           go-version-file: scripts/bench/load/go.mod
           cache: false
 
+      # For GCC and Python, for the same reason.
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: ${{ runner.temp }}/bin/micromamba
+          init-shell: none
+
       # On Debian 12, because a binary needs at least the C library that it was built with.
       - name: Build the tarball and the package
         run: |
           mkdir files
-          docker run --rm -v "$PWD:/src" -v "$(go env GOROOT):/opt/go:ro" -w /src rust:1.95.0-bookworm \
-            sh -c 'git config --global --add safe.directory /src && PATH=/opt/go/bin:$PATH make release RELEASE_DIR=files'
+          docker run --rm -i -v "$PWD:/src" -v "$(go env GOROOT):/opt/go:ro" \
+            -v "$RUNNER_TEMP/bin/micromamba:/usr/local/bin/micromamba:ro" -w /src rust:1.100.1-bookworm bash -e <<'END'
+          git config --global --add safe.directory /src
+          scripts/install-gcc.sh /usr/local
+          micromamba create -qy -p /opt/python -c conda-forge "python=$(cat .python-version)" </dev/null
+          ln -s /opt/python/bin/python3 /opt/go/bin/go /usr/local/bin/
+          make release RELEASE_DIR=files </dev/null
+          END
 
       - name: Build the image
         run: |

@@ -61,7 +61,7 @@ soak-nemesis:
 	STRATA_STORAGE_MIN_BLOB_SIZE=1B $(SOAK) $(WITH_SERVER) default --test $@ --test ci nemesis
 
 soak-clients soak-seaweedfs:
-	scripts/test-tools.sh go java minio haproxy
+	scripts/test-tools.sh go java python3.11 minio haproxy
 	$(ALONE) $(WITH_SERVER) default --test $@
 
 soak-upgrades:

@@ -1,6 +1,6 @@
 module strata.test/go
 
-go 1.25.12
+go 1.27
 
 require github.com/tikv/client-go/v2 v2.0.8-0.20260803075849-c3b50791b9fb
 

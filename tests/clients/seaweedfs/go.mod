@@ -1,6 +1,6 @@
 module strata.test/seaweedfs
 
-go 1.26.6
+go 1.27
 
 replace github.com/tyler-smith/go-bip39 => github.com/cosmos/go-bip39 v1.0.0
 

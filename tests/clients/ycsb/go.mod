@@ -1,6 +1,6 @@
 module strata.test/ycsb
 
-go 1.25.12
+go 1.27
 
 replace github.com/apache/thrift => github.com/apache/thrift v0.0.0-20171203172758-327ebb6c2b6d
 

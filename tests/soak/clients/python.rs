@@ -21,21 +21,24 @@ fn source(name: &str) -> PathBuf {
     PathBuf::from(package).join("clients/python").join(name)
 }
 
+/// Debian's interpreter, because `tikv-client` 0.0.4 has no wheel for later versions.
+const PYTHON: &str = "/usr/bin/python3.11";
+
 /// Installs the clients in a virtual environment and returns its interpreter, or `None` if Python
 /// is missing.
 async fn python() -> Option<PathBuf> {
-    if !has_tools("Python", &["python3"]) {
+    if !has_tools("Python", &[PYTHON]) {
         return None;
     }
     let dir = client_dir("python");
-    let mut make = Command::new("python3");
+    let mut make = Command::new(PYTHON);
     make.args(["-m", "venv"]).arg(&dir);
     let python = dir.join("bin/python");
     let mut install = Command::new(&python);
     install
         .args(["-m", "pip", "install", "--quiet", "--requirement"])
         .arg(source("requirements.txt"));
-    let version = Command::new("python3").arg("--version").output().unwrap();
+    let version = Command::new(PYTHON).arg("--version").output().unwrap();
     let requirements = std::fs::read(source("requirements.txt")).unwrap();
     let inputs = (version.stdout, requirements);
     ClientProgram::build("python", inputs, vec![make, install]).await;
