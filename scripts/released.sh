@@ -1,8 +1,9 @@
 #!/usr/bin/env bash
 # Builds the binary of the release with the given commit, once, and prints its path. Nodes are upgraded from it.
 #
-# Its source is in this repository's history. It shares the dependencies that are compiled already; its
-# name is another one, so that it takes no other program's place.
+# Its source is in this repository's history, and it is built with the libraries of its own lock file, so
+# that it stores and sends what the release does. Its name is another one, so that it takes no other
+# program's place.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -23,21 +24,16 @@ if [ ! -x "$program" ]; then
     export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-$cache/target}"
     export ROCKSDB_LIB_DIR="${ROCKSDB_LIB_DIR:-$cache/rocksdb}" ROCKSDB_STATIC=1
     export BUILD_COMMIT=$commit
-    options=(--release --manifest-path crates/strata/Cargo.toml) output=release
     # Benchmarks do not run its simulator, and it is never compiled again.
-    options+=(--config=profile.release.{package.strata-sim.opt-level=0,incremental=false})
+    options=(--release --config=profile.release.{package.strata-sim.opt-level=0,incremental=false}) output=release
     if [ $# -lt 2 ]; then
-        # Tests need its behaviour, not its speed. Today's profiles reuse today's dependencies.
-        options=(--workspace) output=debug
-        profiles='/^\[/ { inside = /^\[profile/ }'
-        { git show "$commit:Cargo.toml" | awk "$profiles !inside"; awk "$profiles inside && !/^strata/" Cargo.toml; } >"$source/Cargo.toml"
-        for crate in $(sed -n 's/^name = "\(strata.*\)"/\1/p' "$source/Cargo.lock"); do
-            options+=(--config="profile.dev.package.$crate."{opt-level=0,codegen-units=16})
-        done
+        # Tests need its behaviour, not its speed, so one profile without optimization replaces its own.
+        options=(--config=profile.dev.{debug=false,debug-assertions=false,incremental=false}) output=debug
+        git show "$commit:Cargo.toml" | awk '/^\[/ { inside = /^\[profile/ } !inside' >"$source/Cargo.toml"
     fi
-    # As today, so that the features of shared dependencies are equal. This only shortens the lock file.
-    sed -i 's/^tikv-client = \("[0-9.]*"\)/tikv-client = { version = \1, default-features = false }/' "$source/tests/Cargo.toml"
-    (cd "$source" && cargo build "${options[@]}" --bin strata-released) >&2
+    # The system's C++ runtime may be older than the compiler, as crates/storage/build.rs explains.
+    ln -s "$("${CXX:-c++}" -print-file-name=libstdc++.a)" "$source/"
+    (cd "$source/crates/strata" && cargo rustc --locked "${options[@]}" --bin strata-released -- -L "native=$source") >&2
     # Moved, so that a build that was cut off leaves no half of a program.
     cp "$CARGO_TARGET_DIR/$output/strata-released" "$program.new"
     mv "$program.new" "$program"
