@@ -94,9 +94,9 @@ fn fuzz_transaction_scripts() {
         let input = mutator.bytes(input);
         for hex in [false, true] {
             match script::parse(&input, hex) {
-                Ok(script) => {
+                Ok(operations) => {
                     accepted += 1;
-                    assert!(!script.operations.is_empty());
+                    assert!(!operations.is_empty());
                 }
                 Err(reason) => {
                     refused += 1;
@@ -111,10 +111,7 @@ fn fuzz_transaction_scripts() {
         let quoted = |bytes| format!("\"{}\"", text::escape(bytes).replace('"', "\\x22"));
         let line = format!("put {} {}", quoted(&key), quoted(&value));
         let put = Operation::Put(key.into(), value.into());
-        assert_eq!(
-            script::parse(line.as_bytes(), false).unwrap().operations,
-            [put]
-        );
+        assert_eq!(script::parse(line.as_bytes(), false).unwrap(), [put]);
     });
     if strata_mutator::is_whole_run() {
         assert!(

@@ -289,14 +289,7 @@ async fn txn_command_runs_one_operation_or_a_whole_script() {
 
     let quoted = txn("", "put q 'x'\nput o'b '{\"a\": 1}'\nget q\nget o'b\n").expect(0);
     assert_eq!(quoted.stdout, "q\tx\no'b\t{\"a\": 1}\nok\n");
-    let forms = ["line 1: ", r#"`put "q" "x"`"#, r#"`put "q" "'x'"`"#];
-    assert!(
-        forms.iter().all(|form| quoted.stderr.contains(form)),
-        "{quoted:?}"
-    );
-    assert_eq!(quoted.stderr.lines().count(), 1, "{quoted:?}");
-    txn("", "put 'tis dogs'\n").expect(0);
-    assert_eq!(printed("get 'tis"), "dogs'\n");
+    assert_eq!(quoted.stderr, "");
 
     let refused = txn("", "put b 1\nput c\n").expect(3);
     assert!(refused.stderr.contains("line 2: "), "{refused:?}");

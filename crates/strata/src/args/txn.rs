@@ -25,8 +25,7 @@ Without a command, operations are read from stdin, one per line, and run as one 
   check KEY VALUE               writes nothing and exits with code 1, unless KEY has this value
   check-absent KEY              the same, unless KEY does not exist
 Quote a word that is empty or contains spaces: "two words". The escapes are \\ \t \n \r \" and \xNN.
-A word in single quotes has no escapes, which suits JSON: '{"size": 2}'. Up to version 0.6.0,
-single quotes were text, so a line that had another meaning then gets a warning.
+A word in single quotes has no escapes, which suits JSON: '{"size": 2}'.
 Lines that start with # are ignored. Nothing runs unless every line is valid.
 After a conflict the transaction is retried; results are printed once it has committed.
 A wait for another transaction's lock ends after --timeout.

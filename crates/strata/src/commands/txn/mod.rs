@@ -201,12 +201,8 @@ fn read_script(hex: bool) -> Result<Vec<Operation>, Failure> {
             output::bytes(SCRIPT_BYTES_MAX)
         )));
     }
-    let script = script::parse(&input, hex)
-        .map_err(|reason| Failure::error(format!("{reason}; nothing was written")))?;
-    for warning in script.warnings {
-        output::note(&format!("warning: {warning}"));
-    }
-    Ok(script.operations)
+    script::parse(&input, hex)
+        .map_err(|reason| Failure::error(format!("{reason}; nothing was written")))
 }
 
 /// Runs a script. A check that fails sets `failed` to its key and the value that it has found, and

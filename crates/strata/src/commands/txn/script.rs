@@ -1,36 +1,13 @@
 //! Parses the operations that `strata txn` reads from stdin, one per line.
-//!
-//! Single quotes enclose a word, but up to version 0.6.0 they were ordinary characters. Scripts
-//! exist that rely on either meaning. If a line was valid in 0.6.0, its meaning therefore never
-//! changes without a warning or an error.
 
 use crate::commands::kv::rows::from_hex;
 use crate::text;
 use bytes::Bytes;
 use strata_client::Scan;
-use strata_keys::text::{abbreviated, unescape};
+use strata_keys::text::unescape;
 
 /// An error message quotes at most this many bytes of a word.
 const QUOTED_BYTES_MAX: usize = 32;
-/// Maximum number of lines of a `strata txn` script that each get their own warning about ambiguous
-/// single quotes.
-const WARNINGS_MAX: usize = 10;
-
-/// How a line's single quotes are read.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Quotes {
-    Enclosing,
-    /// Single quotes are ordinary characters, as in version 0.6.0. That version also lacks the
-    /// escape `\"`.
-    Text,
-}
-
-/// A parsed script of `strata txn`: its operations, and the warnings to print about it.
-#[derive(Debug, Default)]
-pub struct Script {
-    pub operations: Vec<Operation>,
-    pub warnings: Vec<String>,
-}
 
 /// One line of a script.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -49,86 +26,25 @@ pub enum Operation {
 /// # Errors
 /// If the script has no operations, or if a line is invalid. For an invalid line, the message gives
 /// the line number and the reason.
-pub fn parse(input: &[u8], hex: bool) -> Result<Script, String> {
-    let (mut script, mut ambiguous) = (Script::default(), 0);
+pub fn parse(input: &[u8], hex: bool) -> Result<Vec<Operation>, String> {
+    let mut operations = Vec::new();
     for (number, line) in (1u64..).zip(input.split(|byte| *byte == b'\n')) {
         let line = line.trim_ascii();
         if !line.is_empty() && !line.starts_with(b"#") {
-            let (operation, warning) =
-                parse_line(line, hex).map_err(|reason| format!("line {number}: {reason}"))?;
-            script.operations.push(operation);
-            if let Some(warning) = warning {
-                ambiguous += 1;
-                if ambiguous <= WARNINGS_MAX {
-                    script.warnings.push(format!("line {number}: {warning}"));
-                }
-            }
+            let parsed = words(line).and_then(|words| operation(&words, hex));
+            operations.push(parsed.map_err(|reason| format!("line {number}: {reason}"))?);
         }
     }
-    if script.operations.is_empty() {
+    if operations.is_empty() {
         return Err("stdin contains no operations: see `strata txn --help`".into());
     }
-    if ambiguous > WARNINGS_MAX {
-        let total = format!("{ambiguous} lines in all have such single quotes");
-        script.warnings.push(total);
-    }
-    Ok(script)
+    Ok(operations)
 }
 
-/// Returns a line's operation, and a warning if its single quotes can be read in two ways.
-fn parse_line(line: &[u8], hex: bool) -> Result<(Operation, Option<String>), String> {
-    let read = |quotes| {
-        let words = words(line, quotes)?;
-        Ok::<_, String>((operation(&words, hex, quotes), words))
-    };
-    let new = read(Quotes::Enclosing);
-    // A line with a single quote may have meant something else in version 0.6.0. That version had
-    // no `check` operations, so those lines are never ambiguous.
-    let is_ambiguous = line.contains(&b'\'') && !line.starts_with(b"check");
-    let Some(Ok((Ok(old), old_words))) = is_ambiguous.then(|| read(Quotes::Text)) else {
-        return Ok((new?.0?, None));
-    };
-    match new {
-        Ok((new, words)) if new.is_ok() || words.len() == old_words.len() => {
-            let new = new?;
-            let warning = (new != old).then(|| {
-                format!(
-                    "single quotes enclose a word, so it means `{}`, but up to version 0.6.0 it \
-                     meant `{}`; use double quotes",
-                    show(&words),
-                    show(&old_words)
-                )
-            });
-            Ok((new, warning))
-        }
-        // The apostrophes belong to different words, as in `put 'tis dogs'`. The user may also have
-        // forgotten a word.
-        _ => {
-            let warning = format!(
-                "it is complete only if its single quotes are text, so it means `{}`; use double \
-                 quotes",
-                show(&old_words)
-            );
-            Ok((old, Some(warning)))
-        }
-    }
-}
-
-/// Formats a valid line with double quotes, which all versions read alike. Long words are truncated.
-fn show(words: &[Vec<u8>]) -> String {
-    let mut line = text::escape(&words[0]);
-    for word in &words[1..] {
-        let bytes = unescape(word, b"\"").unwrap_or_default();
-        line += &format!(" \"{}\"", abbreviated(&bytes).replace('"', "\\x22"));
-    }
-    line
-}
-
-fn operation(words: &[Vec<u8>], hex: bool, quotes: Quotes) -> Result<Operation, String> {
-    let escaped: &[u8] = if quotes == Quotes::Text { b"" } else { b"\"" };
+fn operation(words: &[Vec<u8>], hex: bool) -> Result<Operation, String> {
     let bytes = |name: &str, word: &[u8]| match hex {
         true => from_hex(name, &String::from_utf8_lossy(word)),
-        false => unescape(word, escaped)
+        false => unescape(word, b"\"")
             .map(Bytes::from)
             .map_err(|reason| format!("{name}: {reason}")),
     };
@@ -184,12 +100,10 @@ fn limit(word: &[u8]) -> Result<usize, String> {
 }
 
 /// Splits a trimmed line at whitespace outside quotes. Returns each word in escaped form, without its quotes.
-fn words(mut rest: &[u8], quotes: Quotes) -> Result<Vec<Vec<u8>>, String> {
+fn words(mut rest: &[u8]) -> Result<Vec<Vec<u8>>, String> {
     let mut words = Vec::new();
     while !rest.is_empty() {
-        let (word, after) = if quotes == Quotes::Enclosing
-            && let Some(end) = closing_apostrophe(rest)
-        {
+        let (word, after) = if let Some(end) = closing_apostrophe(rest) {
             (text::escape(&rest[1..end]).into_bytes(), &rest[end + 1..])
         } else if let Some(quoted) = rest.strip_prefix(b"\"") {
             let end = find_unescaped(quoted, |byte| byte == b'"').ok_or("a quote is not closed")?;
@@ -251,9 +165,9 @@ mod tests {
             Operation::Scan(scan),
             Operation::Scan(Scan::default()),
         ];
-        assert_eq!(parse(script, false).unwrap().operations, expected);
+        assert_eq!(parse(script, false).unwrap(), expected);
         let put = Operation::Put("k".into(), Bytes::from_static(b"\0\xff"));
-        assert_eq!(parse(b"put 6b 00ff", true).unwrap().operations, [put]);
+        assert_eq!(parse(b"put 6b 00ff", true).unwrap(), [put]);
     }
 
     #[test]
@@ -268,67 +182,17 @@ mod tests {
             ("'90s", "'90s"),
             ("dogs'", "dogs'"),
             ("'", "'"),
+            ("''x''", "'x'"),
+            (r"'C:\dir'", r"C:\dir"),
+            (r#""rock 'n' roll""#, "rock 'n' roll"),
         ] {
             let found = parse(format!("put k {word}\nput {word} v").as_bytes(), false);
             let expected = [("k", meant), (meant, "v")];
             assert_eq!(
-                found.unwrap().operations,
+                found.unwrap(),
                 expected.map(|(key, value)| Operation::Put(key.into(), value.into()))
             );
         }
-    }
-
-    #[test]
-    fn line_with_two_readings_gets_one_warning_whose_forms_mean_what_it_says() {
-        for (line, forms) in [
-            ("put k ''", &[r#"put "k" """#, r#"put "k" "''""#][..]),
-            ("put 'a' 'x'", &[r#"put "a" "x""#, r#"put "'a'" "'x'""#]),
-            ("get 'a/2'", &[r#"get "a/2""#, r#"get "'a/2'""#]),
-            ("scan 'a b'", &[r#"scan "a b""#, r#"scan "'a" "b'""#]),
-            (
-                r"delete '\x22'",
-                &[r#"delete "\\x22""#, r#"delete "'\x22'""#],
-            ),
-            ("put 'tis dogs'", &[r#"put "'tis" "dogs'""#]),
-            (r#"put 'a "b' c""#, &[r#"put "'a" "b' c""#]),
-        ] {
-            let script = parse(line.as_bytes(), false).unwrap();
-            let [warning] = &script.warnings[..] else {
-                panic!("{line}: {script:?}");
-            };
-            assert_eq!(Vec::from_iter(warning.split('`').skip(1).step_by(2)), forms);
-            let rewritten = parse(forms[0].as_bytes(), false).unwrap();
-            assert_eq!(rewritten.operations, script.operations);
-            assert_eq!(rewritten.warnings, [""; 0]);
-        }
-    }
-
-    #[test]
-    fn line_with_one_reading_gets_no_warning() {
-        for line in [
-            "put o'brien it's",
-            "put '90s music",
-            "put k dogs'",
-            r#"put k "'kept'""#,
-            r#"put k "rock 'n' roll""#,
-            r#"put k "C:\\""#,
-            "put k 'two words'",
-            "check k 'v'",
-            r#"put 'k' '{"a":1}'"#,
-            r"put k 'C:\dir'",
-            r#"put 'k' "say \"hi\"""#,
-        ] {
-            let script = parse(line.as_bytes(), false).unwrap();
-            assert_eq!(script.warnings, [""; 0], "{line}");
-        }
-    }
-
-    #[test]
-    fn warnings_are_limited_in_number_and_size() {
-        let line = format!("put k '{}'\n", "v".repeat(1000));
-        let warnings = parse(line.repeat(100).as_bytes(), false).unwrap().warnings;
-        assert_eq!(warnings.len(), WARNINGS_MAX + 1);
-        assert!(warnings[0].len() < 300 && warnings[WARNINGS_MAX].starts_with("100 lines"));
     }
 
     #[test]
@@ -337,6 +201,7 @@ mod tests {
             ("set k v", false, "unknown operation \"set\""),
             ("put k", false, "expected `put KEY VALUE`"),
             ("put k two words", false, "quote words"),
+            ("put 'tis dogs'", false, "expected `put KEY VALUE`"),
             ("check k", false, "`check KEY VALUE` or `check-absent KEY`"),
             ("check-absent k v", false, "`check-absent KEY`"),
             ("get \"\"", false, "the key is empty"),
