@@ -140,7 +140,3 @@ pub use scheduler::{RegionInfo, Scheduler};
 pub use strata_net::{CertificateFiles, CredentialsError, Security};
 pub use timestamps::{Timestamp, Timestamps};
 pub use txn::{Transaction, TxnClient, TxnError, TxnOptions};
-
-/// The former name of [`ResponseBody`].
-#[deprecated(note = "renamed to `ResponseBody`")]
-pub type AnswerBody = ResponseBody;

@@ -422,8 +422,7 @@ settings! {
     /// Which clients the cluster serves.
     api ApiConfig {
         /// How API v1 keys are interpreted. `auto`: raw or transactional, decided by the first
-        /// client that needs it. `raw`: raw keys only. `mixed`: same as `auto`. Used only at
-        /// bootstrap.
+        /// client that needs it. `raw`: raw keys only. Used only at bootstrap.
         v1: ApiV1 = "api.v1", "auto", "auto" ..= "raw";
     }
     /// Garbage collection of transactional data.

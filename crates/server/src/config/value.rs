@@ -208,8 +208,6 @@ words!(
         /// API v1 is either raw or transactional. The first client that needs one of these modes
         /// selects it.
         Auto = "auto",
-        /// The earlier name of `auto`.
-        Mixed = "mixed",
         /// Raw keys only, so region boundaries may be unencoded keys.
         Raw = "raw",
     }

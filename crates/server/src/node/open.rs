@@ -183,7 +183,7 @@ fn new_ident(
     .map_err(|error| NodeError::Usage(error.to_string()))?;
     let mut ident = spec.ident(options.id, random_number()?);
     ident.api_v1 = match options.config.api.v1 {
-        ApiV1::Auto | ApiV1::Mixed => 0,
+        ApiV1::Auto => 0,
         ApiV1::Raw => BOOTSTRAPPED_RAW,
     };
     Ok((ident, spec.layout()))
