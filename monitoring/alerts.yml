@@ -227,7 +227,7 @@ groups:
           severity: warning
         annotations:
           summary: "requests are delayed intermittently"
-          description: "check for slow disks, packet loss and machine pauses; strata_store_ticks_missed counts pauses"
+          description: "check for slow disks, packet loss and machine pauses; strata_store_ticks_missed_total counts pauses"
       - alert: StrataMemoryShort
         expr: max by (job, kind) (strata_finding{kind="memory-short"}) > 0
         for: 1m

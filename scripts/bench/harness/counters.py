@@ -9,14 +9,14 @@ from bench.harness.clusters import NODES, http
 
 LINE = re.compile(r"(\w+) (\d+)")
 # The number of writes.
-WRITES = "strata_store_proposed_commands"
+WRITES = "strata_store_proposed_commands_total"
 COUNTED = {
-    "strata_store_proposals": "entries",
-    "strata_store_log_batches": "log batches written, on three nodes",
-    "strata_store_log_syncs": "log batches synced, on three nodes",
-    "strata_store_messages_sent": "raft messages sent",
+    "strata_store_proposals_total": "entries",
+    "strata_store_log_batches_total": "log batches written, on three nodes",
+    "strata_store_log_syncs_total": "log batches synced, on three nodes",
+    "strata_store_messages_sent_total": "raft messages sent",
     "strata_transport_frames_total": "frames in which they travelled",
-    "strata_store_apply_batches": "batches applied, on three nodes",
+    "strata_store_apply_batches_total": "batches applied, on three nodes",
 }
 
 

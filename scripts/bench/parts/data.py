@@ -26,7 +26,7 @@ Table = list[str]
 def counter(cluster: Strata, name: str) -> int:
     """The sum of a store counter over all nodes."""
     pages = (http(cluster.port + node - 1, "/metrics").decode() for node in cluster.processes)
-    pattern = re.compile(rf"^strata_store_{name} (\d+)$", re.MULTILINE)
+    pattern = re.compile(rf"^strata_store_{name}_total (\d+)$", re.MULTILINE)
     return sum(int(pattern.findall(page)[0]) for page in pages)
 
 

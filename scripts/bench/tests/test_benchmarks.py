@@ -273,15 +273,15 @@ class SustainedRate(unittest.TestCase):
 
 class Counts(unittest.TestCase):
     def test_what_was_added_is_told_for_each_write(self):
-        page = ("# TYPE strata_store_proposals counter\nstrata_store_proposals 4\n"
-                "strata_store_proposed_commands 10\nstrata_store_log_syncs 9\nother_total 7\n")
+        page = ("# TYPE strata_store_proposals_total counter\nstrata_store_proposals_total 4\n"
+                "strata_store_proposed_commands_total 10\nstrata_store_log_syncs_total 9\nother_total 7\n")
         more = page.replace("proposals 4", "proposals 9").replace("commands 10", "commands 20")
         before, after = ([counters.read(text) for text in texts]
                          for texts in ((page, ""), (more, page)))
         found = counters.between(before, after)
-        self.assertEqual(found["strata_store_proposals"], (5 + 4) / 20)
-        self.assertEqual(found["strata_store_log_syncs"], 9 / 20)
-        self.assertEqual(found["strata_store_messages_sent"], 0)
+        self.assertEqual(found["strata_store_proposals_total"], (5 + 4) / 20)
+        self.assertEqual(found["strata_store_log_syncs_total"], 9 / 20)
+        self.assertEqual(found["strata_store_messages_sent_total"], 0)
         self.assertEqual(counters.between(before, before), {})
 
     def test_the_tables_tell_what_a_put_caused(self):

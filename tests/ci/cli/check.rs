@@ -20,7 +20,7 @@ async fn start_check(cluster: &Cluster, file: &str) -> Running {
 /// Waits until the running `strata check` has made several hundred more writes, which is enough to
 /// write each of its keys many times.
 async fn wait_for_writes(cluster: &Cluster) {
-    let proposed = |id| cluster.metric(id, "strata_store_proposed_commands");
+    let proposed = |id| cluster.metric(id, "strata_store_proposed_commands_total");
     let count = || cluster.running().into_iter().map(proposed).sum::<f64>();
     let goal = count() + 500.0;
     eventually_sync("writes", || (count() >= goal).then_some(()).ok_or(goal)).await;

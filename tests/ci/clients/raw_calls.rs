@@ -62,7 +62,7 @@ async fn cancelled_put_does_not_disturb_the_puts_of_other_callers() {
     };
     let client = cluster.client_with(options).await;
     let keys = Vec::from_iter((0..64).map(|number| format!("key/{number}")));
-    let proposed = || cluster.metric(1, "strata_store_proposed_commands");
+    let proposed = || cluster.metric(1, "strata_store_proposed_commands_total");
     let (before, sent) = (proposed(), Cell::new(0.0));
     // Once the stream is open, a put is sent when it is first polled.
     eventually("a cancelled put to be executed", || async {

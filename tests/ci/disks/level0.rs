@@ -30,7 +30,7 @@ async fn removing_a_peer_during_a_long_compaction_stops_no_other_region() {
     cluster.start_node(VICTIM);
     cluster.wait_ready().await;
     eventually_sync("the removal to reach the victim", || {
-        let count = cluster.metric(VICTIM, "strata_store_peers_destroyed");
+        let count = cluster.metric(VICTIM, "strata_store_peers_destroyed_total");
         (count > 0.0).then_some(()).ok_or(count)
     })
     .await;

@@ -84,7 +84,7 @@ async fn stalled_disk_reads_block_neither_writes_nor_other_reads() {
     // Compare-and-swap commands queue up during the stall. When they are applied, their keys must
     // be read from disk in parallel.
     let swaps = (40..100).map(|n| (n, client.clone()));
-    let proposed = || cluster.metric(1, "strata_store_proposed_commands");
+    let proposed = || cluster.metric(1, "strata_store_proposed_commands_total");
     let before = proposed();
     for (n, client) in swaps {
         // Ignore the swap's outcome, which may be unknown after the stall. Only its disk read

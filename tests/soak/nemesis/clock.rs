@@ -97,7 +97,9 @@ fn nemesis_paused_clock_is_harmless_without_leases() {
             nemesis.heal().await;
             // Also check the metric, because the node may have served a lease read whose response
             // arrived only after the timeout.
-            let lease_reads = nemesis.cluster.metric(leader, "strata_store_reads_lease");
+            let lease_reads = nemesis
+                .cluster
+                .metric(leader, "strata_store_reads_lease_total");
             assert_eq!(lease_reads, 0.0, "node {leader} served reads under a lease");
         }
         nemesis.finish().await;

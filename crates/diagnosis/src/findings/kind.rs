@@ -128,7 +128,7 @@ kinds! {
     /// Leaders change frequently.
     LeadersChange "leaders-change" Manual
         "requests are delayed intermittently"
-        "check for slow disks, packet loss and machine pauses; strata_store_ticks_missed counts pauses";
+        "check for slow disks, packet loss and machine pauses; strata_store_ticks_missed_total counts pauses";
     /// A node is running out of memory.
     MemoryShort "memory-short" Manual
         "the node may be killed for lack of memory"

@@ -1,28 +1,16 @@
 //! Records the outcomes and durations of client calls.
-//!
-//! Calls are recorded in one histogram, labelled by call and outcome. For compatibility with
-//! earlier versions, a legacy histogram is derived from it. The legacy histogram has only two
-//! outcomes and no bucket above 2.5 seconds.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use prometheus::core::{Collector, Desc};
-use prometheus::proto::{Histogram, Metric, MetricFamily, MetricType};
+use prometheus::proto::{Metric, MetricFamily};
 use prometheus::{HistogramOpts, HistogramVec};
-
-use super::store::{family, label};
 
 /// Upper bounds of the buckets, in seconds.
 const SECONDS: &[f64] = &[
     0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5,
     5.0, 10.0, 30.0, 60.0,
 ];
-/// Number of buckets in the legacy histogram.
-const RELEASED_BOUNDS: usize = 14;
-const _: () = assert!(RELEASED_BOUNDS <= SECONDS.len());
-const RELEASED_NAME: &str = "strata_call_duration_seconds";
-const RELEASED_HELP: &str = "Request latency, by method and result.";
 
 /// Outcome of a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -88,11 +76,10 @@ pub(crate) fn latency_ms(seconds: f64) -> f32 {
     }
 }
 
-/// Exports the call histogram and the legacy histogram that is derived from it.
+/// The histogram of all calls, labelled by call and outcome.
 #[derive(Clone)]
 pub(super) struct CallMetrics {
     calls: HistogramVec,
-    released: Desc,
 }
 
 impl CallMetrics {
@@ -103,16 +90,8 @@ impl CallMetrics {
              some redirects are normal.",
         );
         let calls = HistogramVec::new(options.buckets(SECONDS.to_vec()), &["call", "outcome"]);
-        let labels = vec!["method".to_owned(), "result".to_owned()];
-        let released = Desc::new(
-            RELEASED_NAME.to_owned(),
-            RELEASED_HELP.to_owned(),
-            labels,
-            Default::default(),
-        );
         CallMetrics {
             calls: calls.expect("the histogram of calls is well-formed"),
-            released: released.expect("the released histogram is well-formed"),
         }
     }
 
@@ -152,16 +131,11 @@ impl CallMetrics {
 
 impl Collector for CallMetrics {
     fn desc(&self) -> Vec<&Desc> {
-        let mut all = self.calls.desc();
-        all.push(&self.released);
-        all
+        self.calls.desc()
     }
 
     fn collect(&self) -> Vec<MetricFamily> {
-        let mut families = self.calls.collect();
-        let released = families.first().map(released).unwrap_or_default();
-        families.push(released);
-        families
+        self.calls.collect()
     }
 }
 
@@ -170,40 +144,6 @@ fn value_of<'a>(metric: &'a Metric, name: &str) -> &'a str {
     labels
         .find(|label| label.name() == name)
         .map_or("", |label| label.value())
-}
-
-/// Derives the legacy histogram from `calls`.
-fn released(calls: &MetricFamily) -> MetricFamily {
-    let mut merged: BTreeMap<(String, &str), Histogram> = BTreeMap::new();
-    for metric in calls.get_metric() {
-        let result = match value_of(metric, "outcome") {
-            "served" => "served",
-            "given_up" => continue,
-            _ => "refused",
-        };
-        let found = metric.get_histogram();
-        let call = value_of(metric, "call").to_owned();
-        let sum = merged.entry((call, result)).or_default();
-        let mut buckets = found.get_bucket()[..RELEASED_BOUNDS].to_vec();
-        for (bucket, before) in buckets.iter_mut().zip(sum.get_bucket()) {
-            bucket.set_cumulative_count(bucket.cumulative_count() + before.cumulative_count());
-        }
-        sum.set_bucket(buckets);
-        sum.set_sample_count(sum.get_sample_count() + found.get_sample_count());
-        sum.set_sample_sum(sum.get_sample_sum() + found.get_sample_sum());
-    }
-    let metrics = merged.into_iter().map(|((method, result), histogram)| {
-        let mut metric =
-            Metric::from_label(vec![label("method", &method), label("result", result)]);
-        metric.set_histogram(histogram);
-        metric
-    });
-    family(
-        RELEASED_NAME,
-        RELEASED_HELP,
-        MetricType::HISTOGRAM,
-        metrics.collect(),
-    )
 }
 
 #[cfg(test)]
@@ -231,34 +171,5 @@ mod tests {
         let totals = metrics.totals();
         assert_eq!((totals.calls, totals.failures), (104, 2));
         assert_eq!(totals.p99_since(&earlier), 0.005);
-    }
-
-    #[test]
-    fn legacy_histogram_keeps_its_labels_and_buckets() {
-        let metrics = CallMetrics::new();
-        metrics.record("a", Outcome::Served, millis(4));
-        metrics.record("a", Outcome::Busy, millis(4));
-        metrics.record("a", Outcome::Failed, millis(9000));
-        metrics.record("a", Outcome::Cancelled, millis(4));
-        let families = metrics.collect();
-        let released = &families[1];
-        assert_eq!(released.name(), RELEASED_NAME);
-        let found: Vec<_> = released
-            .get_metric()
-            .iter()
-            .map(|metric| {
-                let histogram = metric.get_histogram();
-                let buckets = histogram.get_bucket();
-                let last = buckets.last().unwrap();
-                let result = value_of(metric, "result");
-                (
-                    result,
-                    histogram.get_sample_count(),
-                    buckets.len(),
-                    last.cumulative_count(),
-                )
-            })
-            .collect();
-        assert_eq!(found, [("refused", 2, 14, 1), ("served", 1, 14, 1)]);
     }
 }

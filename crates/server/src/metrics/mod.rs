@@ -3,7 +3,6 @@
 //! [`table`] declares the metrics that the server itself updates; the
 //! [`overview`](crate::overview) sets most of their gauges. [`calls`] measures client calls.
 //! [`store`], [`txn`] and [`usage`] convert the figures of other crates to Prometheus format.
-//! Metric names must stay compatible with earlier versions.
 
 mod calls;
 mod gauge_set;
@@ -16,7 +15,7 @@ mod usage;
 
 use std::time::Duration;
 
-use prometheus::proto::{MetricFamily, MetricType};
+use prometheus::proto::MetricFamily;
 use prometheus::{Encoder, TextEncoder};
 use strata_proto::stratapb::{BackupLag, RoundTrip};
 use strata_raftstore::StoreMetrics;
@@ -96,12 +95,10 @@ impl ServerMetrics {
         let mut families = self.registry.gather();
         families.extend(store::families(store));
         families.push(store::counter(
-            "strata_log_lines_dropped",
+            "strata_log_lines_dropped_total",
             "Log lines dropped because the log reader is too slow.",
             self.log_lines_dropped.get(),
         ));
-        let aliases: Vec<_> = families.iter().filter_map(total_alias).collect();
-        families.extend(aliases);
         encode(&families)
     }
 }
@@ -111,17 +108,6 @@ fn encode(families: &[MetricFamily]) -> String {
     // Ignore the result: encoding into memory fails only if a family has no name or no metric.
     let _ = TextEncoder::new().encode(families, &mut bytes);
     String::from_utf8(bytes).unwrap_or_default()
-}
-
-/// If `family` is a legacy counter whose name lacks the conventional `_total` suffix, returns a
-/// copy that has the suffix. Returns `None` for all other metrics.
-fn total_alias(family: &MetricFamily) -> Option<MetricFamily> {
-    if family.get_field_type() != MetricType::COUNTER || family.name().ends_with("_total") {
-        return None;
-    }
-    let mut alias = family.clone();
-    alias.set_name(format!("{}_total", family.name()));
-    Some(alias)
 }
 
 #[cfg(test)]
@@ -135,14 +121,10 @@ mod tests {
         let counters: Vec<_> = types
             .filter_map(|line| line.strip_suffix(" counter"))
             .collect();
-        assert!(counters.contains(&"strata_log_lines_dropped"));
+        assert!(counters.contains(&"strata_log_lines_dropped_total"));
         for name in &counters {
-            let total = format!("{}_total", name.trim_end_matches("_total"));
-            assert_eq!(
-                counters.iter().filter(|name| **name == total).count(),
-                1,
-                "{total}"
-            );
+            assert!(name.ends_with("_total"), "{name}");
+            assert_eq!(counters.iter().filter(|other| *other == name).count(), 1);
         }
         assert!(!text.contains("_total_total") && !text.contains("strata_regions_total"));
     }
@@ -162,12 +144,10 @@ mod tests {
         store.proposals.add(7);
         let text = metrics.render(&store);
         for line in [
-            "strata_call_duration_seconds_count{method=\"raw_get\",result=\"served\"} 1",
             "strata_request_duration_seconds_count{call=\"raw_get\",outcome=\"served\"} 1",
             "strata_request_duration_seconds_count{call=\"raw_put\",outcome=\"given_up\"} 1",
-            "# HELP strata_store_proposals Non-empty entries proposed by leaders on this store.",
+            "# HELP strata_store_proposals_total Non-empty entries proposed by leaders on this store.",
             "strata_transport_frames_total 3",
-            "strata_store_proposals 7",
             "strata_store_proposals_total 7",
             "strata_zone_round_trip_seconds{other_zone=\"b\",zone=\"a\"} 0.0025",
         ] {

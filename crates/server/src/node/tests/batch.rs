@@ -484,7 +484,7 @@ async fn batch_cancels_parked_commands_when_its_stream_ends() {
     config.server.park_time = TIMEOUT;
     let served = TestNode::start_configured(1, listener, addresses, dir, config).await;
     let wait_for = async |counter: &str, count: u64| {
-        let line = format!("\nstrata_store_requests_{counter} {count}\n");
+        let line = format!("\nstrata_store_requests_{counter}_total {count}\n");
         wait_for_page(&served, "/metrics", &line).await;
     };
     let put_within = |time: Duration| {

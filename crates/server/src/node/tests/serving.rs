@@ -236,7 +236,7 @@ async fn node_serves_http_after_a_client_sends_garbage() {
     for (path, holds) in [
         ("/healthz", "ok"),
         ("/status", "\"store_id\":1"),
-        ("/metrics", "strata_store_applied_entries"),
+        ("/metrics", "strata_store_applied_entries_total"),
         ("/debug/regions/2", "\"region_id\":2"),
         ("/debug/regions/77", "404"),
         ("/pd/api/v1/regions", "\"count\":6"),
