@@ -39,7 +39,7 @@ def limited_cluster(library: pathlib.Path, size: int, folder: pathlib.Path) -> G
 
 
 def replicas(cluster: Growing) -> list[int]:
-    return [store["regions"] for store in cluster.ask("store", "list")]
+    return [store["regions"] or 0 for store in cluster.ask("store", "list")]
 
 
 def is_balanced(cluster: Growing) -> bool:

@@ -123,7 +123,8 @@ async fn printed_commands_replace_a_node_that_lost_its_disk() {
     cluster.kill(1);
     eventually_sync("a dead store with its regions", || {
         let store = json(&other, "store show 1");
-        let is_shown = store["health"] == "silent" && store["disk_known"] == false;
+        let is_shown = store["health"] == "silent"
+            && store.get("disk_available_bytes") == Some(&serde_json::Value::Null);
         (is_shown && store["regions"] == 6)
             .then_some(())
             .ok_or(store)

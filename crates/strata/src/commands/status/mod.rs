@@ -387,10 +387,10 @@ fn user_labels(store: &Store) -> impl Iterator<Item = (&str, &str)> {
     labels.filter(|(key, _)| !key.starts_with("strata-"))
 }
 
-/// Formats a store as JSON.
+/// Formats a store as JSON. A figure that is not known is `null`.
 pub fn store_json(status: &StoreStatus, observed: &Observed) -> Value {
     let store = status.store.clone().unwrap_or_default();
-    let stats = status.stats.unwrap_or_default();
+    let disk = status.stats.filter(|_| observed.is_reporting(status));
     let labels: Value = user_labels(&store).collect();
     json!({
         "store_id": store.id,
@@ -399,13 +399,11 @@ pub fn store_json(status: &StoreStatus, observed: &Observed) -> Value {
         "verdict": observed.verdict(status),
         "labels": labels,
         "leaders": status.leader_count,
-        "regions": stats.region_count,
-        "used_bytes": stats.used_size,
-        "disk_capacity_bytes": stats.capacity,
-        "disk_available_bytes": stats.available,
+        "regions": status.stats.map(|stats| stats.region_count),
+        "used_bytes": disk.map(|disk| disk.used_size),
+        "disk_capacity_bytes": disk.map(|disk| disk.capacity),
+        "disk_available_bytes": disk.map(|disk| disk.available),
         "last_report_ago_ms": status.last_report_ago_ms,
-        "regions_known": status.stats.is_some(),
-        "disk_known": observed.is_reporting(status),
     })
 }
 
