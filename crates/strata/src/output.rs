@@ -7,6 +7,7 @@ use serde_json::Value;
 use std::io::Write;
 use std::time::Duration;
 use strata_proto::metapb::{Peer, PeerRole};
+use tabwriter::TabWriter;
 
 /// Prints either `json` on one line or the result of `text`, depending on the format. Prints to
 /// stderr instead of stdout if stdout is reserved for data, such as an export or an archive.
@@ -61,29 +62,15 @@ pub fn alert(line: &str) {
 /// hold text from a server, so control characters are replaced to keep the terminal from
 /// interpreting them.
 pub fn table(head: &[&str], rows: &[Vec<String>]) -> String {
-    let plain = |cell: &String| cell.replace(char::is_control, "\u{fffd}");
-    let plain_row = |row: &Vec<String>| row.iter().map(plain).collect();
-    let rows: Vec<Vec<String>> = rows.iter().map(plain_row).collect();
-    let mut widths: Vec<usize> = head.iter().map(|cell| cell.chars().count()).collect();
-    for row in &rows {
-        for (width, cell) in widths.iter_mut().zip(row) {
-            *width = (*width).max(cell.chars().count());
-        }
+    let mut text = head.join("\t");
+    for row in rows {
+        let plain = |cell: &String| cell.replace(char::is_control, "\u{fffd}");
+        text += &format!("\n{}", Vec::from_iter(row.iter().map(plain)).join("\t"));
     }
-    let line = |cells: Vec<&str>| {
-        let mut line = String::new();
-        for (cell, width) in cells.iter().zip(&widths) {
-            line.push_str(cell);
-            line.push_str(&" ".repeat(width - cell.chars().count() + 2));
-        }
-        line.trim_end().to_string()
-    };
-    let mut lines = vec![line(head.to_vec())];
-    lines.extend(
-        rows.iter()
-            .map(|row| line(row.iter().map(String::as_str).collect())),
-    );
-    lines.join("\n")
+    let mut writer = TabWriter::new(Vec::new()).minwidth(0);
+    writer.write_all(text.as_bytes()).expect("memory is writable");
+    let aligned = String::from_utf8_lossy_owned(writer.into_inner().expect("memory is writable"));
+    Vec::from_iter(aligned.lines().map(str::trim_end)).join("\n")
 }
 
 /// Formats a number with its noun: `1 row`, `2 rows`.
@@ -99,18 +86,7 @@ pub fn ids(ids: &[u64], separator: &str) -> String {
 
 /// Formats a byte count in the largest unit for which the number is at least 1.
 pub fn bytes(count: u64) -> String {
-    const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
-    let mut value = count as f64;
-    let mut unit = 0;
-    while value >= 1024.0 && unit + 1 < UNITS.len() {
-        value /= 1024.0;
-        unit += 1;
-    }
-    if unit == 0 {
-        format!("{count} B")
-    } else {
-        format!("{value:.1} {}", UNITS[unit])
-    }
+    bytesize::ByteSize(count).to_string()
 }
 
 /// Formats a duration in whole seconds, minutes or hours.
@@ -149,6 +125,12 @@ mod tests {
     }
 
     #[test]
+    fn wide_characters_take_two_columns_of_a_table() {
+        let rows = vec![vec!["東京".into(), "up".into()], vec!["".into(), "".into()], vec!["a".into(), "b".into()]];
+        assert_eq!(table(&["id", "state"], &rows), "id    state\n東京  up\n\na     b");
+    }
+
+    #[test]
     fn table_replaces_control_characters() {
         let rows = vec![vec!["\u{1b}[2J\nup".into()]];
         assert_eq!(table(&["x"], &rows), "x\n\u{fffd}[2J\u{fffd}up");
@@ -158,6 +140,6 @@ mod tests {
     fn byte_counts_are_formatted_in_the_largest_unit_that_fits() {
         assert_eq!(bytes(1023), "1023 B");
         assert_eq!(bytes(1536), "1.5 KiB");
-        assert_eq!(bytes(u64::MAX), "16777216.0 TiB");
+        assert_eq!(bytes(u64::MAX), "16.0 EiB");
     }
 }

@@ -327,26 +327,12 @@ pub fn scope_flags(keyspace: Option<&str>, prefix: &[u8]) -> String {
     flags
 }
 
-/// Formats Unix milliseconds as in RFC 3339.
+/// Formats Unix milliseconds as in RFC 3339, or as a number if the year has more than four digits.
 pub fn date(ms: i64) -> String {
-    const DAY_MS: i64 = 86_400_000;
-    // Howard Hinnant's `civil_from_days`, whose years begin in March and repeat after 146,097 days.
-    let days = ms.div_euclid(DAY_MS) + 719_468;
-    let day = days.rem_euclid(146_097);
-    let year = (day - day / 1460 + day / 36_524 - day / 146_096) / 365;
-    let day = day - (365 * year + year / 4 - year / 100);
-    let month = (5 * day + 2) / 153;
-    let ms = ms.rem_euclid(DAY_MS);
-    format!(
-        "{:04}-{:02}-{:02}T{:02}:{:02}:{:02}.{:03}Z",
-        days.div_euclid(146_097) * 400 + year + month / 10,
-        (month + 2) % 12 + 1,
-        day - (153 * month + 2) / 5 + 1,
-        ms / 3_600_000,
-        ms / 60_000 % 60,
-        ms / 1000 % 60,
-        ms % 1000
-    )
+    match jiff::Timestamp::from_millisecond(ms) {
+        Ok(date) => format!("{date:.3}"),
+        Err(_) => format!("{ms} ms after 1970"),
+    }
 }
 
 #[cfg(test)]
@@ -359,6 +345,8 @@ mod tests {
         assert_eq!(date(0), "1970-01-01T00:00:00.000Z");
         assert_eq!(date(951_868_799_999), "2000-02-29T23:59:59.999Z");
         assert_eq!(date(4_107_542_400_000), "2100-03-01T00:00:00.000Z");
+        assert_eq!(date(-1), "1969-12-31T23:59:59.999Z");
+        assert_eq!(date(i64::MAX), "9223372036854775807 ms after 1970");
     }
 
     #[test]

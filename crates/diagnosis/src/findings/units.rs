@@ -1,19 +1,14 @@
 //! Formats sizes and durations for display.
 
-/// Formats a size with a binary unit.
+use bytesize::ByteSize;
+
+/// Formats a size with a binary unit. Only a number below 10 has a fraction.
 #[must_use]
 pub fn size(bytes: u64) -> String {
-    const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
-    let mut value = bytes as f64;
-    let mut unit = 0;
-    while value >= 1024.0 && unit + 1 < UNITS.len() {
-        value /= 1024.0;
-        unit += 1;
-    }
-    match unit {
-        0 => format!("{bytes} B"),
-        _ if value < 10.0 => format!("{value:.1} {}", UNITS[unit]),
-        _ => format!("{value:.0} {}", UNITS[unit]),
+    let exact = ByteSize(bytes).to_string();
+    match exact.find('.') {
+        Some(1) => exact,
+        _ => format!("{:.0}", ByteSize(bytes)),
     }
 }
 

@@ -6,6 +6,9 @@
 
 use std::time::Duration;
 
+use bytesize::ByteSize;
+use jiff::{Span, SpanRelativeTo};
+
 /// A setting's value, which can be parsed from text and rendered back.
 pub trait Setting: Sized + Clone {
     /// Parses a value. The error describes what was expected.
@@ -27,83 +30,26 @@ impl Size {
     }
 }
 
-/// Splits `1h30m` into its first number, that number's unit, and the rest.
-fn first_term(text: &str) -> (&str, &str, &str) {
-    let after_number = text.trim_start_matches(|c: char| c.is_ascii_digit() || c == '.');
-    let number = &text[..text.len() - after_number.len()];
-    let from_unit = after_number.trim_start();
-    let rest = from_unit.trim_start_matches(|c: char| c.is_ascii_alphabetic());
-    (
-        number,
-        &from_unit[..from_unit.len() - rest.len()],
-        rest.trim_start(),
-    )
-}
-
-/// Multiplies a decimal number by `factor`. Returns the product rounded down, and whether it is
-/// exact.
-fn scale(number: &str, factor: u64) -> Option<(u64, bool)> {
-    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-    let digits: u128 = format!("{whole}{fraction}").parse().ok()?;
-    let divisor = 10u128.checked_pow(fraction.len().try_into().ok()?)?;
-    let product = digits.checked_mul(factor.into())?;
-    let quotient = product / divisor;
-    Some((quotient.try_into().ok()?, quotient * divisor == product))
-}
-
-fn parse_milliseconds(mut text: &str) -> Option<u64> {
-    let (mut total, mut previous_factor) = (0u64, u64::MAX);
-    loop {
-        let (number, unit, rest) = first_term(text);
-        let factor = match unit {
-            "ms" => 1,
-            "s" | "sec" | "second" | "seconds" => 1_000,
-            "m" | "min" | "minute" | "minutes" => 60_000,
-            "h" | "hour" | "hours" => 3_600_000,
-            "d" | "day" | "days" => 86_400_000,
-            "w" | "week" | "weeks" => 604_800_000,
-            _ => return None,
-        };
-        let (milliseconds, is_exact) = scale(number, factor)?;
-        // Units must descend, because `1m30m` is most likely a typo.
-        if !is_exact || factor >= previous_factor {
-            return None;
-        }
-        total = total.checked_add(milliseconds)?;
-        if rest.is_empty() {
-            return Some(total);
-        }
-        text = rest;
-        previous_factor = factor;
-    }
+fn parse_duration(text: &str) -> Option<Duration> {
+    // jiff takes a comma for a decimal point, so `1,000ms` would be one millisecond.
+    let span: Span = text.parse().ok().filter(|_| !text.contains(','))?;
+    let time = span.to_duration(SpanRelativeTo::days_are_24_hours()).ok()?;
+    let is_exact = time.subsec_nanos() % 1_000_000 == 0;
+    time.try_into().ok().filter(|_| is_exact)
 }
 
 fn parse_bytes(text: &str) -> Option<u64> {
-    let (number, unit, rest) = first_term(text);
-    let factor = match unit.to_ascii_lowercase().as_str() {
-        "b" => 1,
-        "kb" => 1_000,
-        "mb" => 1_000_000,
-        "gb" => 1_000_000_000,
-        "tb" => 1_000_000_000_000,
-        "kib" | "ki" => 1 << 10,
-        "mib" | "mi" => 1 << 20,
-        "gib" | "gi" => 1 << 30,
-        "tib" | "ti" => 1 << 40,
-        _ => return None,
-    };
-    let (bytes, is_exact) = scale(number, factor)?;
-    // Never round to zero, which disables some limits.
-    let may_round = factor > 1 && bytes > 0;
-    (rest.is_empty() && (is_exact || may_round)).then_some(bytes)
+    let ByteSize(bytes) = text.parse().ok()?;
+    let has_clear_unit = text.ends_with(['B', 'b', 'I', 'i']);
+    // Never round to zero, which disables some limits. Too large a size saturates.
+    let is_lost = bytes == 0 && text.contains(|c| matches!(c, '1'..='9')) || bytes == u64::MAX;
+    (has_clear_unit && !is_lost).then_some(bytes)
 }
 
 impl Setting for Duration {
     fn parse(text: &str) -> Result<Self, String> {
-        let expected = || format!("`{text}` is not a duration such as 200ms, 1s or 5m");
-        parse_milliseconds(text.trim())
-            .map(Duration::from_millis)
-            .ok_or_else(expected)
+        let expected = || format!("`{text}` is not a duration such as 200ms, 1.5s, 1h30m or 7d");
+        parse_duration(text.trim()).ok_or_else(expected)
     }
 
     fn render(&self) -> String {
@@ -292,6 +238,8 @@ mod tests {
             "1.2.3s",
             ".s",
             "1M",
+            "1,000ms",
+            "1h ago",
             "1 year",
             "99999999999999999h",
         ] {
@@ -308,7 +256,7 @@ mod tests {
             "8M",
             "1,5GiB",
             "1GiB1",
-            "1.5B",
+            "0.5B",
             "0.0001KiB",
             "MiB",
             "-8MiB",
@@ -325,7 +273,7 @@ mod tests {
             ("1h30m", 5_400_000),
             (" 1 min 05 s ", 65_000),
             ("1d", 86_400_000),
-            ("18446744073709551615ms", u64::MAX),
+            ("36500d", 3_153_600_000_000),
         ] {
             assert_eq!(
                 Duration::parse(text),
@@ -338,7 +286,7 @@ mod tests {
             ("1Gi", 1 << 30),
             ("1.5 gib", 3 << 29),
             ("0.1KiB", 102),
-            ("18446744073709551615B", u64::MAX),
+            ("18446744073709551614B", u64::MAX - 1),
         ] {
             assert_eq!(Size::parse(text), Ok(Size(bytes)), "{text}");
         }

@@ -28,7 +28,8 @@ pub(super) fn without_version(word: &str) -> Result<Moment, &'static str> {
 mod tests {
     use std::time::Duration;
 
-    use chrono::{DateTime, FixedOffset};
+    use jiff::Timestamp;
+    use jiff::tz::Offset;
     use strata_backup::Time;
 
     use super::*;
@@ -38,16 +39,15 @@ mod tests {
     }
 
     #[test]
-    fn ages_have_the_forms_of_settings_and_of_humantime() {
+    fn ages_have_the_forms_of_settings() {
         for (word, ms) in [
-            ("-0", 0),
-            ("-.5h", 1_800_000),
-            ("-5.s", 5000),
+            ("-0s", 0),
+            ("-0.5h", 1_800_000),
+            ("-2d", 172_800_000),
             ("-0.0001h", 360),
             ("- 1 hour 30 minutes ", 5_400_000),
-            ("-30secs 1hr", 3_630_000),
+            ("-1hr 30secs", 3_630_000),
             ("-2000µs", 2),
-            ("-1M", 2_630_016_000),
         ] {
             assert_eq!(
                 parse(word),
@@ -67,7 +67,8 @@ mod tests {
             "-15",
             "+15",
             "--15m",
-            "-+15m",
+            "-1,000s",
+            "-1M",
             "-m",
             "-1m0",
             "-1.2.3s",
@@ -88,16 +89,16 @@ mod tests {
             let number = mutator.number();
             let ms = number % (1 << 46);
             let minutes = (mutator.number() % 2879) as i32 - 1439;
-            let zone = FixedOffset::east_opt(60 * minutes).unwrap();
-            let date = DateTime::from_timestamp_millis(ms as i64).unwrap();
+            let zone = Offset::from_seconds(60 * minutes).unwrap();
+            let date = Timestamp::from_millisecond(ms as i64).unwrap();
             for (word, time) in [
                 (number.to_string(), Time::At(number)),
                 (
-                    date.format("%F %T UTC").to_string(),
+                    date.strftime("%F %T UTC").to_string(),
                     Time::At((ms - ms % 1000) << 18),
                 ),
                 (format!("-{ms}ms"), Time::Ago(Duration::from_millis(ms))),
-                (date.with_timezone(&zone).to_rfc3339(), Time::At(ms << 18)),
+                (date.display_with_offset(zone).to_string(), Time::At(ms << 18)),
             ] {
                 assert_eq!(parse(&word), Ok(time), "{word}");
                 let damaged = mutator.damaged_text(&word);

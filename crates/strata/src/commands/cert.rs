@@ -62,12 +62,12 @@ pub fn run(global: &Global, args: &CertArgs) -> Outcome {
     let (shown, key) = (certificate.display().to_string(), key.display().to_string());
     let verb = if is_renewal { "renew" } else { "create" };
     write().context(format!("cannot {verb} {shown}"))?;
-    let expiry = chrono::DateTime::<chrono::Utc>::from(UNIX_EPOCH + validity.end);
+    let expiry = jiff::Timestamp::try_from(UNIX_EPOCH + validity.end).context("the expiry is out of range")?;
     let key = (!is_renewal).then_some(key);
-    let json = json!({ "certificate": shown, "key": key, "expires_ms": expiry.timestamp() * 1000 });
+    let json = json!({ "certificate": shown, "key": key, "expires_ms": expiry.as_second() * 1000 });
     output::print(global.format, &json, || {
         let key = key.map_or(String::new(), |key| format!(" and {key}"));
-        format!("wrote {shown}{key}, valid until {}", expiry.format("%F"))
+        format!("wrote {shown}{key}, valid until {}", expiry.strftime("%F"))
     })
 }
 

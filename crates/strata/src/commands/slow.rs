@@ -171,7 +171,7 @@ fn to_json(request: &SlowRequest, as_hex: bool) -> Value {
 fn row(request: &SlowRequest, as_hex: bool) -> Vec<String> {
     let at = i64::try_from(request.at_ms)
         .ok()
-        .and_then(chrono::DateTime::from_timestamp_millis);
+        .and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
     let mut key = key_of(request).map_or("-".to_owned(), |key| text::show(&key, as_hex));
     if request.key_truncated {
         key.push('…');
@@ -199,7 +199,7 @@ fn row(request: &SlowRequest, as_hex: bool) -> Vec<String> {
         .filter(|count| *count >= SKIPPED_VERSIONS_MIN);
     let stages = stages.chain(skipped.map(|count| format!("skipped {count} versions")));
     vec![
-        at.unwrap_or_default().format("%FT%T%.3fZ").to_string(),
+        at.unwrap_or_default().strftime("%FT%T%.3fZ").to_string(),
         format!("{:.0}", request.duration_ms),
         request.store_id.to_string(),
         request.call.clone(),

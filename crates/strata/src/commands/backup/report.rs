@@ -148,9 +148,9 @@ fn heading(summary: &Summary) -> String {
     let header = &summary.header;
     let created = i64::try_from(header.created_ms)
         .ok()
-        .and_then(chrono::DateTime::from_timestamp_millis);
+        .and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
     let created = created.map_or("an unknown time".into(), |time| {
-        time.format("%F %T UTC").to_string()
+        time.strftime("%F %T UTC").to_string()
     });
     // An archive of one keyspace does not record the mode.
     let mode = match header.keyspace_id {
