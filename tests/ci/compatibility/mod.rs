@@ -1,4 +1,5 @@
 //! The data and binaries of earlier releases.
 
+mod released_clusters;
 mod released_data;
 mod upgrade;

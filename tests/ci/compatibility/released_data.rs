@@ -17,7 +17,7 @@ fn one_node() -> ClusterOptions {
     }
 }
 
-fn shown(pairs: Vec<(Bytes, Bytes)>) -> Vec<String> {
+pub(super) fn shown(pairs: Vec<(Bytes, Bytes)>) -> Vec<String> {
     let show =
         |(key, value): (Bytes, Bytes)| format!("{}={}", key.escape_ascii(), value.escape_ascii());
     pairs.into_iter().map(show).collect()
@@ -57,7 +57,7 @@ async fn assert_transactional_data(client: &RawClient) {
     }
 }
 
-fn run(cluster: &Cluster, command: &str) -> String {
+pub(super) fn run(cluster: &Cluster, command: &str) -> String {
     let command = format!(
         "--endpoints {} --timeout 60 {command}",
         cluster.endpoints_flag()
@@ -95,7 +95,7 @@ fn assert_large_values(cluster: &Cluster) {
 }
 
 /// Returns the names of the files.
-fn unpack(archive: &str, directory: &Path) -> String {
+pub(super) fn unpack(archive: &str, directory: &Path) -> String {
     let tar = Command::new("tar")
         .args(["-xvzf", archive, "-C"])
         .arg(directory)
@@ -201,6 +201,12 @@ async fn node_opens_a_data_dir_of_version_0_7_0() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn node_opens_a_data_dir_of_version_0_8_0() {
+    let cluster = assert_opens_with_blobs_and_quotas("fixtures/0c8ece24.tar.gz").await;
+    assert_eq!(run(&cluster, "cluster get leader-zone").trim(), "east");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn lock_of_version_0_6_0_is_held_until_it_expires() {
     assert_locks_last("fixtures/51f614c1.tar.gz").await;
 }
@@ -208,6 +214,11 @@ async fn lock_of_version_0_6_0_is_held_until_it_expires() {
 #[tokio::test(flavor = "multi_thread")]
 async fn lock_of_version_0_7_0_is_held_until_it_expires() {
     assert_locks_last("fixtures/a11eba61.tar.gz").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lock_of_version_0_8_0_is_held_until_it_expires() {
+    assert_locks_last("fixtures/0c8ece24.tar.gz").await;
 }
 
 async fn assert_locks_last(archive: &str) {
@@ -292,4 +303,9 @@ async fn restore_reads_an_archive_and_a_repository_of_version_0_6_0() {
 #[tokio::test(flavor = "multi_thread")]
 async fn restore_reads_an_archive_and_a_repository_of_version_0_7_0() {
     assert_restores_archive_and_repository("a11eba61").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restore_reads_an_archive_and_a_repository_of_version_0_8_0() {
+    assert_restores_archive_and_repository("0c8ece24").await;
 }
