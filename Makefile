@@ -9,6 +9,8 @@ export ROCKSDB_STATIC ?= 1
 export AARCH64_UNKNOWN_LINUX_GNU_JEMALLOC_SYS_WITH_LG_PAGE ?= 16
 # jemalloc's build adds these flags after its own -g3, which only costs compile time.
 export EXTRA_CFLAGS ?= -g0
+# AWS-LC then seeds itself from the kernel. Sampling the processor's jitter would delay each command that uses TLS.
+export AWS_LC_SYS_NO_JITTER_ENTROPY ?= 1
 # Where scripts/released.sh keeps the binaries of earlier releases.
 export RELEASED_BINARIES := $(CACHE)/released
 STRATA_BIN ?= $(CARGO_TARGET_DIR)/release/strata
@@ -70,6 +72,7 @@ setup: ## install missing dependencies; compile RocksDB once
 
 setup-tests:
 	@scripts/setup.sh --tests
+	@scripts/test-tools.sh python3
 
 build: setup ## build the strata binary with every part optimized
 	cargo build $(RELEASE) -p strata
@@ -103,8 +106,7 @@ test: build-tests ## unit tests, the simulator, planted faults and tests/quick
 SIMULATED := binary_id(/^strata-sim::(clusters|membership_search|transactions|planted_.*)$$/) or binary_id(=strata-backup::salvage)
 
 test-core: setup-tests
-	if command -v python3 >/dev/null; then python3 -B -m unittest discover -q -s scripts/bench -t scripts; \
-		else echo "SKIPPED: the tests of the benchmark scripts need python3"; [ -z "$$CI" ]; fi
+	python3 -B -m unittest discover -q -s scripts/bench -t scripts
 	STRATA_BIN=$${STRATA_BIN:-$(TEST_BIN)} scripts/nextest.sh default -E 'not ($(SIMULATED))'
 	cargo test $(WORKSPACE) --doc -q
 
@@ -112,8 +114,8 @@ test-sim: setup-tests ## the part of make test that runs simulated clusters and 
 	scripts/nextest.sh sim -E '$(SIMULATED)'
 
 # The commit of the latest release.
-LATEST := a11eba61
-EARLIER := 3ee33d5 a383571 7b38889e 9f56773b 2438fc5b 51f614c1
+LATEST := 0c8ece24
+EARLIER := 3ee33d5 a383571 7b38889e 9f56773b 2438fc5b 51f614c1 a11eba61
 
 test-ci: setup-tests build-dev ## the process tests in tests/ci, and the alerts
 	scripts/test-tools.sh chromium promtool go haproxy
@@ -125,7 +127,7 @@ test-ci: setup-tests build-dev ## the process tests in tests/ci, and the alerts
 RESTART ?=
 
 test-clients: setup-tests build-dev ## run the official Go, Java, Python and Rust clients against clusters
-	scripts/test-tools.sh haproxy
+	scripts/test-tools.sh go java python3.11 haproxy
 	RESTART_EVERY=$(RESTART) $(WITH_SERVER) default --test ci --test soak-clients -E 'binary(soak-clients) or test(/^clients::/)'
 
 test-rust-suite: setup-tests build-dev ## run the Rust client's own integration tests against a cluster
@@ -170,6 +172,7 @@ build-pgo: ## build the binary of a release: fully optimized, and guided by a pr
 
 release: build-pgo ## write a tarball, the Debian package and their checksums
 	@scripts/release.sh $(PGO_DIR)/strata $(RELEASE_DIR)
+	@scripts/check-portable.sh $(PGO_DIR)/strata
 
 test-package: setup-tests build-dev ## install the package into a temporary root, run it and remove it
 	STRATA_BIN=$(TESTED_BIN) scripts/test-package.sh

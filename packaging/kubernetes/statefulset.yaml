@@ -44,7 +44,7 @@ spec:
       containers:
         - name: strata
           # Built from packaging/docker/Dockerfile. Replace this with the name in your registry.
-          image: stratakv:0.8.0
+          image: stratakv:0.9.0
           command:
             - sh
             - -euc

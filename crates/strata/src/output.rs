@@ -68,7 +68,9 @@ pub fn table(head: &[&str], rows: &[Vec<String>]) -> String {
         text += &format!("\n{}", Vec::from_iter(row.iter().map(plain)).join("\t"));
     }
     let mut writer = TabWriter::new(Vec::new()).minwidth(0);
-    writer.write_all(text.as_bytes()).expect("memory is writable");
+    writer
+        .write_all(text.as_bytes())
+        .expect("memory is writable");
     let aligned = String::from_utf8_lossy_owned(writer.into_inner().expect("memory is writable"));
     Vec::from_iter(aligned.lines().map(str::trim_end)).join("\n")
 }
@@ -126,8 +128,15 @@ mod tests {
 
     #[test]
     fn wide_characters_take_two_columns_of_a_table() {
-        let rows = vec![vec!["東京".into(), "up".into()], vec!["".into(), "".into()], vec!["a".into(), "b".into()]];
-        assert_eq!(table(&["id", "state"], &rows), "id    state\n東京  up\n\na     b");
+        let rows = vec![
+            vec!["東京".into(), "up".into()],
+            vec!["".into(), "".into()],
+            vec!["a".into(), "b".into()],
+        ];
+        assert_eq!(
+            table(&["id", "state"], &rows),
+            "id    state\n東京  up\n\na     b"
+        );
     }
 
     #[test]

@@ -35,7 +35,7 @@ spec:
         # It has no probes: it retries by itself, and the cluster reports a backup that lags.
         - name: follower
           # The same as in statefulset.yaml.
-          image: stratakv:0.8.0
+          image: stratakv:0.9.0
           args: [backup, follow, $(REPOSITORY), --retain=7d]
           envFrom:
             - secretRef:

@@ -16,7 +16,7 @@ spec:
   containers:
     - name: salvage
       # The same as in statefulset.yaml.
-      image: stratakv:0.8.0
+      image: stratakv:0.9.0
       command: [sleep, infinity]
       securityContext:
         allowPrivilegeEscalation: false

@@ -28,7 +28,7 @@ from bench.harness.go_load import Row, measure
 from bench.harness.run import Run
 from bench.report.markdown import table
 
-RELEASE, RELEASE_COMMIT = "0.7.0", "a11eba61"
+RELEASE, RELEASE_COMMIT = "0.8.0", "0c8ece24"
 # The variant, the size of a value, and the gigabytes.
 LOADS = [("random", 200, 1.5), ("random", 4096, 2), ("random", 256 << 10, 2),
          ("ascending", 4096, 1), ("compressible", 4096, 1), ("overwriting", 4096, 1),

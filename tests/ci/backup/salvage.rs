@@ -105,6 +105,7 @@ fn salvage_reads_data_directories_of_earlier_versions() {
         ("2438fc5b", 77),
         ("51f614c1", 79),
         ("a11eba61", 79),
+        ("0c8ece24", 79),
     ] {
         let (data, output) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let mut tar = std::process::Command::new("tar");

@@ -1,5 +1,6 @@
 //! Rolling upgrades from the releases before the latest one.
 
+mod counters;
 mod first;
 mod second;
 
@@ -23,4 +24,9 @@ async fn nodes_of_version_0_5_0_are_upgraded_and_rolled_back_under_load() {
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_of_version_0_6_0_are_upgraded_and_rolled_back_under_load() {
     upgrade_and_roll_back("51f614c1").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn nodes_of_version_0_7_0_are_upgraded_and_rolled_back_under_load() {
+    upgrade_and_roll_back("a11eba61").await;
 }

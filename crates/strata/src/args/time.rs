@@ -98,7 +98,10 @@ mod tests {
                     Time::At((ms - ms % 1000) << 18),
                 ),
                 (format!("-{ms}ms"), Time::Ago(Duration::from_millis(ms))),
-                (date.display_with_offset(zone).to_string(), Time::At(ms << 18)),
+                (
+                    date.display_with_offset(zone).to_string(),
+                    Time::At(ms << 18),
+                ),
             ] {
                 assert_eq!(parse(&word), Ok(time), "{word}");
                 let damaged = mutator.damaged_text(&word);

@@ -62,7 +62,8 @@ pub fn run(global: &Global, args: &CertArgs) -> Outcome {
     let (shown, key) = (certificate.display().to_string(), key.display().to_string());
     let verb = if is_renewal { "renew" } else { "create" };
     write().context(format!("cannot {verb} {shown}"))?;
-    let expiry = jiff::Timestamp::try_from(UNIX_EPOCH + validity.end).context("the expiry is out of range")?;
+    let expiry = jiff::Timestamp::try_from(UNIX_EPOCH + validity.end)
+        .context("the expiry is out of range")?;
     let key = (!is_renewal).then_some(key);
     let json = json!({ "certificate": shown, "key": key, "expires_ms": expiry.as_second() * 1000 });
     output::print(global.format, &json, || {
