@@ -275,7 +275,7 @@ class Counts(unittest.TestCase):
     def test_what_was_added_is_told_for_each_write(self):
         page = ("# TYPE strata_store_proposals_total counter\nstrata_store_proposals_total 4\n"
                 "strata_store_proposed_commands_total 10\nstrata_store_log_syncs_total 9\nother_total 7\n")
-        more = page.replace("proposals 4", "proposals 9").replace("commands 10", "commands 20")
+        more = page.replace("total 4", "total 9").replace("total 10", "total 20")
         before, after = ([counters.read(text) for text in texts]
                          for texts in ((page, ""), (more, page)))
         found = counters.between(before, after)
