@@ -12,10 +12,12 @@ platform=$(uname -m)
 micromamba create -qy -p "$root" --override-channels -c conda-forge "gxx_impl_linux-${platform/x86_/}=16" </dev/null
 # This file makes each binary search for its libraries in $root, which other machines do not have.
 rm -f "$root"/lib/gcc/*/*/specs
+# The system's C library, in Debian's directories, instead of conda-forge's.
+system="--sysroot=/ -B/usr/lib/$platform-linux-gnu -idirafter /usr/include/$platform-linux-gnu"
 mkdir -p "$prefix/bin"
 for name in cc c++ gcc g++; do
     # The name may be a link to the system's compiler, which must not be overwritten.
     rm -f "$prefix/bin/$name"
-    printf '#!/usr/bin/env bash\nexec %q --sysroot=/ "$@"\n' "$root/bin/$platform-conda-linux-gnu-$name" >"$prefix/bin/$name"
+    printf '#!/usr/bin/env bash\nexec %q %s "$@"\n' "$root/bin/$platform-conda-linux-gnu-$name" "$system" >"$prefix/bin/$name"
     chmod +x "$prefix/bin/$name"
 done

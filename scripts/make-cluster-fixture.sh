@@ -41,7 +41,10 @@ end() {
 
 # Repeats a command while the cluster starts or elects a leader.
 retry() {
-    for _ in {1..60}; do "$@" && return || sleep 1; done
+    for _ in {1..60}; do
+        if "$@"; then return; fi
+        sleep 1
+    done
     return 1
 }
 

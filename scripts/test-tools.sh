@@ -14,6 +14,8 @@ schemathesis_version=4.32.5
 openapi_generator_version=7.29.0
 minio_version=2025.01.20.14.49.07
 mkdir -p "$cache/bin"
+# A cache may hold an old Go, which would hide the user's.
+rm -f "$cache/bin/go"
 PATH=$cache/bin:$PATH
 as_root=()
 [ "$(id -u)" = 0 ] || as_root=(sudo -n)
