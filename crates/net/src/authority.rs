@@ -96,7 +96,7 @@ impl Authority {
         Self::load(&params.self_signed(&key)?.pem(), &key.serialize_pem())
     }
 
-    /// Reads an authority's certificate and PKCS #8 key, both in PEM form.
+    /// Reads an authority's certificate and key, both in PEM form.
     ///
     /// # Errors
     /// One of them is malformed.

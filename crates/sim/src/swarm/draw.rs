@@ -28,7 +28,7 @@ const SPLITS_MAX: usize = 12;
 
 /// The cluster level of the first release with membership changes and transactions.
 pub(super) const ELASTIC_LEVEL: u64 = 5;
-/// The cluster levels of all releases, from 0.1.0 to 0.7.0.
+/// The cluster levels of the releases that are below this version's.
 const RELEASED_LEVELS: [u64; 7] = [0, 2, ELASTIC_LEVEL, 10, 11, 14, 15];
 
 impl Plan {

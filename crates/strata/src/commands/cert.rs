@@ -86,7 +86,7 @@ fn open(dir: &Path, now: Duration) -> Result<Authority, String> {
         })
     });
     let authority = Authority::load(&certificate?, &key?).map_err(|error| {
-        format!("ca.pem or ca.key, which must be PKCS #8 without a passphrase: {error}")
+        format!("ca.pem or ca.key, which must be PEM without a passphrase: {error}")
     })?;
     if authority.expiry <= now {
         return Err("ca.pem has expired; create a new CA in another directory".into());
