@@ -13,7 +13,9 @@
 //! `slots` decides which connection to evict when there are too many, and `routing` dispatches each
 //! request.
 
+use std::io::{self, Cursor};
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,10 +27,11 @@ use hyper_util::service::TowerToHyperService;
 use slog::{Logger, debug, o, warn};
 use strata_net::{BufferedSocket, Security};
 use strata_proto::stratapb::Role;
+use tokio::io::AsyncReadExt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::connection_log::ConnectionLog;
 use super::handlers::Handlers;
@@ -68,7 +71,7 @@ const UNVERIFIED_STREAMS_MAX: u32 = 8;
 pub(crate) async fn bind(address: &str) -> Result<TcpListener, NodeError> {
     TcpListener::bind(address).await.map_err(|error| {
         NodeError::Refused(match error.kind() {
-            std::io::ErrorKind::AddrInUse => format!(
+            io::ErrorKind::AddrInUse => format!(
                 "the address {address} is in use by another process; stop it or choose another \
                  --addr"
             ),
@@ -279,14 +282,20 @@ impl PortServer {
             }
             let service = TowerToHyperService::new(services);
             let socket = BufferedSocket::new(socket);
-            let connection = builder.serve_connection(TokioIo::new(socket.clone()), service);
+            let head = tokio::select! {
+                biased;
+                head = timeout_at(deadline, read_preface(&socket)) => head,
+                _ = stopping.changed() => return,
+            };
+            let Ok(Ok(head)) = head else {
+                metrics.connections_failed.inc();
+                return;
+            };
+            let whole = tokio::io::join(Cursor::new(head).chain(socket.clone()), socket.clone());
+            let connection = builder.serve_connection(TokioIo::new(whole), service);
             tokio::pin!(connection);
             let ended = tokio::select! {
                 ended = socket.drive(connection.as_mut()) => ended,
-                () = unfinished_preface(&socket, first, deadline) => {
-                    metrics.connections_failed.inc();
-                    return;
-                }
                 () = revoked => return,
                 _ = stopping.changed() => {
                     connection.as_mut().graceful_shutdown();
@@ -333,19 +342,23 @@ async fn revoked(caller: Option<Arc<Caller>>, slot: &Slot) {
     }
 }
 
-/// Completes only if the client starts the HTTP/2 preface but does not finish it by `deadline`.
-/// After the preface, hyper applies its own timeouts.
-async fn unfinished_preface(socket: &BufferedSocket, first: u8, deadline: Instant) {
-    sleep_until(deadline).await;
-    let is_whole = socket.received() >= HTTP2_PREFACE.len() as u64;
-    if first != HTTP2_PREFACE[0] || is_whole {
-        std::future::pending().await
+/// Reads a connection's first bytes, until they are the HTTP/2 preface or differ from it.
+///
+/// A proxy or a slow link may deliver the preface in pieces. hyper would parse the first piece as
+/// HTTP/1, and reject it, so it must get the preface at once. From then on, its own timeouts apply.
+async fn read_preface(socket: &BufferedSocket) -> io::Result<Vec<u8>> {
+    let (mut head, mut reader) = (Vec::with_capacity(HTTP2_PREFACE.len()), socket.clone());
+    while head.len() < HTTP2_PREFACE.len() && HTTP2_PREFACE.starts_with(&head) {
+        if socket.drive(pin!(reader.read_buf(&mut head))).await? == 0 {
+            break;
+        }
     }
+    Ok(head)
 }
 
 #[cfg(test)]
 mod tests {
-    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::io::AsyncWriteExt;
 
     use super::*;
 
@@ -355,7 +368,7 @@ mod tests {
         let address = listener.local_addr().unwrap();
         let mut client = TcpStream::connect(address).await.unwrap();
         let (stream, _) = listener.accept().await.unwrap();
-        let mut admitted = std::pin::pin!(admit(stream, None));
+        let mut admitted = pin!(admit(stream, None));
         let time = Duration::from_millis(20);
         assert!(timeout(time, admitted.as_mut()).await.is_err());
         client.write_all(b"P").await.unwrap();
@@ -398,6 +411,19 @@ mod tests {
         let mut response = String::new();
         socket.read_to_string(&mut response).await.unwrap();
         assert!(response.starts_with("HTTP/1.0 404"), "{response:?}");
+    }
+
+    #[tokio::test]
+    async fn preface_that_arrives_in_two_pieces_starts_http2() {
+        const SETTINGS: u8 = 4;
+        for cut in 1..HTTP2_PREFACE.len() {
+            let mut socket = silent_after(&HTTP2_PREFACE[..cut], 3).await;
+            socket.write_all(&HTTP2_PREFACE[cut..]).await.unwrap();
+            // A frame begins with three bytes of length, and its type.
+            let mut frame = [0; 4];
+            socket.read_exact(&mut frame).await.unwrap();
+            assert_eq!(frame[3], SETTINGS, "cut at {cut}: {}", frame.escape_ascii());
+        }
     }
 
     #[tokio::test]
