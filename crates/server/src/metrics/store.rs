@@ -8,8 +8,10 @@ use strata_raftstore::{HistogramSnapshot, StoreMetrics};
 /// Returns all of the store's counters and histograms.
 pub(super) fn families(store: &StoreMetrics) -> Vec<MetricFamily> {
     let counters = store.snapshot().into_iter();
-    let counters = counters
-        .map(|(name, help, value)| counter(&format!("strata_store_{name}_total"), help, value));
+    let counters = counters.map(|(name, help, value)| {
+        let name = name.trim_suffix("_total");
+        counter(&format!("strata_store_{name}_total"), help, value)
+    });
     counters.chain([stages(store)]).collect()
 }
 
