@@ -40,7 +40,11 @@ fn parse_duration(text: &str) -> Option<Duration> {
 
 fn parse_bytes(text: &str) -> Option<u64> {
     let ByteSize(bytes) = text.parse().ok()?;
-    let has_clear_unit = text.ends_with(['B', 'b', 'I', 'i']);
+    let has_clear_unit = match text.trim_start_matches(|c: char| !c.is_ascii_alphabetic()) {
+        // `1.5B` is most likely a typo.
+        "B" | "b" => !text.contains('.'),
+        unit => unit.ends_with(['B', 'b', 'I', 'i']),
+    };
     // Never round to zero, which disables some limits. Too large a size saturates.
     let is_lost = bytes == 0 && text.contains(|c| matches!(c, '1'..='9')) || bytes == u64::MAX;
     (has_clear_unit && !is_lost).then_some(bytes)
@@ -48,7 +52,11 @@ fn parse_bytes(text: &str) -> Option<u64> {
 
 impl Setting for Duration {
     fn parse(text: &str) -> Result<Self, String> {
-        let expected = || format!("`{text}` is not a duration such as 200ms, 1.5s, 1h30m or 7d");
+        let expected = || {
+            format!(
+                "`{text}` is not a duration such as 200ms, 1.5s, 1h30m or 7d (days take no fraction)"
+            )
+        };
         parse_duration(text.trim()).ok_or_else(expected)
     }
 
@@ -256,7 +264,7 @@ mod tests {
             "8M",
             "1,5GiB",
             "1GiB1",
-            "0.5B",
+            "1.5B",
             "0.0001KiB",
             "MiB",
             "-8MiB",

@@ -22,7 +22,7 @@ pub fn seconds(range: RangeInclusive<u64>) -> impl Fn(&str) -> Result<u64, Strin
             .or_else(|_| Duration::parse(word));
         match time {
             Ok(time) if time.subsec_nanos() == 0 => within(time.as_secs(), &range, "seconds"),
-            _ => Err("expected a duration in whole seconds, such as 90, 10m or 1h30m".into()),
+            _ => Err("expected a duration in whole seconds, such as 90, 10m, 1h30m or 7d (days take no fraction)".into()),
         }
     }
 }
