@@ -1,6 +1,6 @@
 //! Renders a time series as a small plot, whose vertical axis runs from zero to the highest value.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::metrics::latency_ms;
 
@@ -11,7 +11,7 @@ const HEIGHT: f32 = 60.0;
 
 /// Plots `values`, in which NaN marks missing data. They cover the duration `span`. The caption
 /// has the latest one if its source `is_current`.
-pub(super) fn plot(name: &str, unit: &str, span: &str, is_current: bool, values: &[f32]) -> Markup {
+pub(super) fn plot(name: &str, unit: &str, span: &str, is_current: bool, values: &[f32]) -> Html {
     let step = values.len().div_ceil(POINTS_MAX).max(1);
     let highest_of = |piece: &[f32]| piece.iter().copied().fold(f32::NAN, f32::max);
     let points: Vec<f32> = values.chunks(step).map(highest_of).collect();
@@ -41,7 +41,7 @@ pub(super) fn plot(name: &str, unit: &str, span: &str, is_current: bool, values:
 }
 
 /// Labels a horizontal axis that covers the duration `span`.
-pub(super) fn time_axis(span: &str) -> Markup {
+pub(super) fn time_axis(span: &str) -> Html {
     html! { div.axis { span { (span) " ago" } span { "now" } } }
 }
 

@@ -3,7 +3,7 @@
 //! A scan that ends within a folder continues after that folder, so a folder costs at most one read,
 //! however many keys it has.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 use strata_keys::text::printable;
 use strata_keys::{prefix_end, successor};
@@ -40,7 +40,7 @@ struct List {
     next: Option<Vec<u8>>,
 }
 
-pub(super) async fn list(viewer: &Viewer, place: &Place) -> Result<Markup, Problem> {
+pub(super) async fn list(viewer: &Viewer, place: &Place) -> Result<Html, Problem> {
     let mut lists = Vec::new();
     // Raw keys have no earlier versions, so a page for an earlier time lists only transactional
     // keys, whichever kind was requested.

@@ -1,6 +1,6 @@
 //! The commits that have changed a key or a prefix, each with the command that undoes it.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 use strata_diagnosis::flags::quote;
 use strata_keys::text::{abbreviated, printable};
@@ -45,7 +45,7 @@ struct Beginning {
     text: String,
 }
 
-pub(super) async fn of_key(viewer: &Viewer, place: &Place) -> Result<Markup, Problem> {
+pub(super) async fn of_key(viewer: &Viewer, place: &Place) -> Result<Html, Problem> {
     let parameters = [("key", place.key.0.as_slice()), LIMIT];
     let history: History = viewer.json("history/", place, &parameters).await?;
     let text = |commit: &Commit| Some(value::text(&commit.value.as_ref()?.bytes()));
@@ -64,7 +64,7 @@ pub(super) async fn of_key(viewer: &Viewer, place: &Place) -> Result<Markup, Pro
     }))
 }
 
-pub(super) async fn of_prefix(viewer: &Viewer, place: &Place) -> Result<Markup, Problem> {
+pub(super) async fn of_prefix(viewer: &Viewer, place: &Place) -> Result<Html, Problem> {
     let prefix = place.prefix.0.as_slice();
     let history: History = viewer
         .json("history", place, &[("prefix", prefix), LIMIT])
@@ -99,8 +99,8 @@ fn list(
     viewer: &Viewer,
     history: &History,
     place: &Place,
-    changes: impl Fn(usize, &Commit) -> Markup,
-) -> Markup {
+    changes: impl Fn(usize, &Commit) -> Html,
+) -> Html {
     let older = history
         .items
         .last()

@@ -1,6 +1,6 @@
 //! The page of one key.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 use strata_diagnosis::findings::size;
 
@@ -15,7 +15,7 @@ struct Holder {
     ttl: u64,
 }
 
-pub(super) async fn show(viewer: &Viewer, place: &Place) -> Result<Markup, Problem> {
+pub(super) async fn show(viewer: &Viewer, place: &Place) -> Result<Html, Problem> {
     let key = ("key", place.key.0.as_slice());
     let is_raw = place.kind == "raw";
     let (route, parameters) = match is_raw {

@@ -25,7 +25,7 @@ use axum::http::{Method, StatusCode};
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use maud::{Markup, html};
+use maud::{Html, html};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::page::{document, prose, response, style};
@@ -120,7 +120,7 @@ async fn page(viewer: Viewer, pages: Arc<Semaphore>) -> ApiResponse {
     response(status, Bytes::from_owner(page))
 }
 
-async fn content(viewer: &Viewer, place: &Place) -> Result<Markup, Problem> {
+async fn content(viewer: &Viewer, place: &Place) -> Result<Html, Problem> {
     if !place.key.0.is_empty() {
         key::show(viewer, place).await
     } else if place.history {

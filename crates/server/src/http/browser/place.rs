@@ -3,7 +3,7 @@
 //! A key may be any bytes, but a form's field holds only text. Fields and links therefore use the
 //! notation in which the pages show keys, with `\xNN` for a byte and `\\` for a backslash.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use serde::Deserialize;
 use strata_keys::text::{printable, unescape};
@@ -91,7 +91,7 @@ impl Place {
         }
     }
 
-    pub(super) fn form(&self) -> Markup {
+    pub(super) fn form(&self) -> Html {
         html! {
             form action=(PATH) role="search" {
                 label.wide { "Key or prefix" input name="prefix" value=(printable(self.path())); }
@@ -104,7 +104,7 @@ impl Place {
 
     /// Renders the heading of a key browser page: its key or prefix, in which each folder is a link
     /// to that folder's page.
-    pub(super) fn heading(&self) -> Markup {
+    pub(super) fn heading(&self) -> Html {
         let path = self.path();
         let slashes = (1..=path.len()).filter(|end| path[end - 1] == b'/');
         let ends = Vec::from_iter([0].into_iter().chain(slashes.take(FOLDERS_LINKED_MAX)));
@@ -129,7 +129,7 @@ impl Place {
 
     /// Renders the two tabs of a folder's page, which switch between its keys and its history of
     /// commits.
-    pub(super) fn tabs(&self) -> Markup {
+    pub(super) fn tabs(&self) -> Html {
         html! {
             nav {
                 @for (name, history) in [("Keys", false), ("History and deleted keys", true)] {

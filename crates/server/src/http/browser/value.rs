@@ -1,6 +1,6 @@
 //! Formats values, and the differences between them.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::de::IgnoredAny;
 
 /// Maximum size of the text with which the key browser shows a value. Longer text is truncated.
@@ -66,7 +66,7 @@ fn indent(json: &str) -> String {
 
 /// Renders the difference between the old and the new text of a value. The lines that both have in
 /// common at the beginning and at the end are omitted.
-pub(super) fn difference(old: &str, new: &str) -> Markup {
+pub(super) fn difference(old: &str, new: &str) -> Html {
     let [old, new] = [old, new].map(|text| Vec::from_iter(text.split('\n')));
     let (mut old, mut new) = (old.as_slice(), new.as_slice());
     while !old.is_empty() && old.first() == new.first() {
@@ -126,7 +126,7 @@ mod tests {
             ("", "a", "<ins>a</ins>"),
             ("a", "a", "no visible change"),
         ] {
-            let shown = difference(old, new).0;
+            let shown = difference(old, new).into_string();
             assert!(shown.contains(expected), "{shown}");
             assert_eq!(
                 shown.matches("</").count(),

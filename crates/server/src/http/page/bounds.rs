@@ -1,6 +1,6 @@
 //! Describes a region's range in the terms of the applications that use it.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use strata_diagnosis::key_names::KeyNames;
 use strata_keys::text::abbreviated;
 use strata_keys::{Mode, memcomparable, split_keyspace};
@@ -17,7 +17,7 @@ fn in_keyspace(boundary: &[u8]) -> Option<(Mode, u32, Vec<u8>)> {
 }
 
 /// Returns a phrase such as "raw keys of keyspace shop from `a` up to `m`".
-pub(super) fn describe(start: &[u8], end: &[u8], names: &KeyNames) -> Markup {
+pub(super) fn describe(start: &[u8], end: &[u8], names: &KeyNames) -> Html {
     let (first, last) = (in_keyspace(start), in_keyspace(end));
     if let (Some((mode, id, from)), Some((last_mode, last_id, to))) = (&first, &last)
         && mode == last_mode
@@ -46,7 +46,7 @@ pub(super) fn describe(start: &[u8], end: &[u8], names: &KeyNames) -> Markup {
 }
 
 /// Renders a key range as "SUBJECT from FROM up to TO", without the part for a bound that is empty.
-fn range(subject: &str, from: &str, to: &str) -> Markup {
+fn range(subject: &str, from: &str, to: &str) -> Html {
     html! {
         @if from.is_empty() && to.is_empty() { "all " }
         (subject)
@@ -80,7 +80,7 @@ mod tests {
                 "" => Vec::new(),
                 key => memcomparable::encode(key.as_bytes()),
             });
-            let text = describe(&start, &end, &names).0;
+            let text = describe(&start, &end, &names).into_string();
             let text = text.replace("<code>", "[").replace("</code>", "]");
             assert_eq!(text, expected);
         }

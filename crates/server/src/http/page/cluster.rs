@@ -5,7 +5,7 @@ use std::time::Duration;
 use axum::extract::{Path, State as Extracted};
 use axum::http::StatusCode;
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 use strata_diagnosis::findings::{Condition, Finding, size};
 use strata_diagnosis::observer::KnownNode;
 use strata_proto::stratapb::{NodeFigures, NodeSummary};
@@ -118,12 +118,12 @@ fn headline(found: &[Finding]) -> (&'static str, String) {
 }
 
 /// Renders a section that shows only its title until the reader opens it.
-fn collapsed(id: &str, title: &str, content: Markup) -> Markup {
+fn collapsed(id: &str, title: &str, content: Html) -> Html {
     html! { details.part id=(id) { summary { h2 { (title) } } (content) } }
 }
 
 /// Plots all measurements, starting at the first point that has data.
-fn plots(moments: &[Moment], step: Duration, is_current: bool) -> Markup {
+fn plots(moments: &[Moment], step: Duration, is_current: bool) -> Html {
     let is_known = |moment: &Moment| moment.iter().any(|figure| !figure.is_nan());
     let unknown = moments.iter().position(is_known).unwrap_or(0);
     let from = unknown.min(moments.len().saturating_sub(MOMENTS_MIN));
@@ -138,7 +138,7 @@ fn plots(moments: &[Moment], step: Duration, is_current: bool) -> Markup {
     }
 }
 
-fn nodes(state: &State, now: Duration) -> Markup {
+fn nodes(state: &State, now: Duration) -> Html {
     let is_wrong = |id: &u64| {
         state
             .findings
@@ -207,7 +207,7 @@ const COLUMNS: [Column; 7] = [
     ("Disk free", |f| size(f.disk_free_bytes)),
 ];
 
-fn state_of(known: &KnownNode) -> Markup {
+fn state_of(known: &KnownNode) -> Html {
     let fault = known
         .summary
         .as_ref()

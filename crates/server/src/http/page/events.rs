@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use strata_diagnosis::observer::Event;
 
 use super::when;
@@ -11,7 +11,7 @@ use crate::overview::State;
 /// Maximum number of events shown in each list.
 const EVENTS_SHOWN: usize = 20;
 
-pub(super) fn section(state: &State) -> Markup {
+pub(super) fn section(state: &State) -> Html {
     html! {
         section aria-labelledby="lately" {
             h2 #lately { "Recent events" }
@@ -27,7 +27,7 @@ pub(super) fn section(state: &State) -> Markup {
     }
 }
 
-fn list(events: &VecDeque<Event>) -> Markup {
+fn list(events: &VecDeque<Event>) -> Html {
     let mut latest = Vec::from_iter(events.iter().rev().take(EVENTS_SHOWN));
     // The actions of different nodes arrive out of order.
     latest.sort_by_key(|event| std::cmp::Reverse(event.at_ms));

@@ -1,6 +1,6 @@
 //! The problems of the cluster or of a node, with their remedies.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use strata_diagnosis::findings::{Finding, Kind};
 use strata_raftstore::SYSTEM_REGION_ID;
 
@@ -8,7 +8,7 @@ use super::{lasting, prose, when};
 
 /// Lists all findings, or those of one node. The reader should act on the first, so the others show
 /// only their causes until they are opened.
-pub(super) fn list(found: &[Finding], store_id: Option<u64>, at_ms: u64) -> Markup {
+pub(super) fn list(found: &[Finding], store_id: Option<u64>, at_ms: u64) -> Html {
     let is_outage = found.iter().any(|one| one.kind == Kind::NoMajority);
     let is_shown = |one: &&Finding| store_id.is_none() || one.store_id == store_id;
     html! {
@@ -24,7 +24,7 @@ pub(super) fn list(found: &[Finding], store_id: Option<u64>, at_ms: u64) -> Mark
     }
 }
 
-fn explain(finding: &Finding, id: &str, is_outage: bool, at_ms: u64) -> Markup {
+fn explain(finding: &Finding, id: &str, is_outage: bool, at_ms: u64) -> Html {
     // Region 1 holds no user keys, so it is left out of a finding's affected regions unless it is
     // the only one.
     let regions = match finding.regions.as_slice() {
@@ -94,10 +94,14 @@ mod tests {
             finding(Kind::NodeSilent, Some(2), &[]),
         ];
         for store_id in [None, Some(2)] {
-            let says_so = |found| list(found, store_id, 0).0.contains("fault tolerance");
+            let says_so = |found| {
+                list(found, store_id, 0)
+                    .into_string()
+                    .contains("fault tolerance")
+            };
             assert!(!says_so(&found) && says_so(&found[1..]));
         }
-        let page = list(&found, None, 0).0;
+        let page = list(&found, None, 0).into_string();
         assert_eq!(page.matches(" open>").count(), 1, "{page}");
         assert!(page.contains("<code>strata store drain</code>"), "{page}");
         assert!(!page.contains('`'), "{page}");
@@ -106,7 +110,7 @@ mod tests {
     #[test]
     fn region_1_is_linked_only_if_it_is_counted() {
         let links = |regions| {
-            let page = list(&[finding(Kind::NoMajority, None, regions)], None, 0).0;
+            let page = list(&[finding(Kind::NoMajority, None, regions)], None, 0).into_string();
             page.matches("/regions/").count()
         };
         assert_eq!([links(&[1, 2, 3]), links(&[1]), links(&[2, 3])], [2, 1, 2]);

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use maud::{Markup, html};
+use maud::{Html, html};
 use strata_diagnosis::key_names::{KeyNames, UserKey};
 
 use super::lasting;
@@ -40,7 +40,7 @@ struct Band<'a> {
 }
 
 /// Renders the heat maps of client reads and writes.
-pub(super) fn busy_keys(keys: &BusyKeys, names: &KeyNames) -> Markup {
+pub(super) fn busy_keys(keys: &BusyKeys, names: &KeyNames) -> Html {
     html! {
         @if keys.prefixes.values().any(|counts| total(counts) > 0) {
             div.columns { @for kind in 0..KINDS.len() { (by_prefix(&keys.prefixes, kind, names)) } }
@@ -62,7 +62,7 @@ fn percent(part: u64, all: u64) -> f32 {
     (part as f32 / all.max(1) as f32 * 100.0).round()
 }
 
-fn by_prefix(map: &PrefixMap, kind: usize, names: &KeyNames) -> Markup {
+fn by_prefix(map: &PrefixMap, kind: usize, names: &KeyNames) -> Html {
     let mut bands = Vec::new();
     // An application may have several rows, which share their first name.
     let mut applications = BTreeMap::<UserKey, u64>::new();
@@ -92,7 +92,7 @@ fn by_prefix(map: &PrefixMap, kind: usize, names: &KeyNames) -> Markup {
     picture(KINDS[kind], &bands, caption)
 }
 
-fn by_range(map: &KeyMap, kind: usize, names: &KeyNames) -> Markup {
+fn by_range(map: &KeyMap, kind: usize, names: &KeyNames) -> Html {
     let rows = &map.cells[kind];
     let start = |row: usize| names.key(&UserKey::decode(&map.starts[row], map.spaces[row]));
     let step = rows.len().div_ceil(BANDS_MAX).max(1);
@@ -116,7 +116,7 @@ fn by_range(map: &KeyMap, kind: usize, names: &KeyNames) -> Markup {
     picture(KINDS[kind], &Vec::from_iter(bands), caption)
 }
 
-fn picture(title: &str, bands: &[Band<'_>], caption: Markup) -> Markup {
+fn picture(title: &str, bands: &[Band<'_>], caption: Html) -> Html {
     let rows = || bands.iter().flat_map(|band| band.rows);
     let periods = rows().next().map_or(0, Vec::len);
     let highest = rows().flatten().copied().max().unwrap_or(0);
@@ -142,7 +142,7 @@ fn picture(title: &str, bands: &[Band<'_>], caption: Markup) -> Markup {
     }
 }
 
-fn image(rows: &[Vec<u64>], highest: u64) -> Markup {
+fn image(rows: &[Vec<u64>], highest: u64) -> Html {
     let file = png(rows, rows.first().map_or(0, Vec::len), highest).unwrap_or_default();
     html! { img alt="" src=(format!("data:image/png;base64,{}", STANDARD.encode(file))); }
 }

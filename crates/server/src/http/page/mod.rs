@@ -22,7 +22,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use axum::body::Body;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use maud::{DOCTYPE, Markup, html};
+use maud::{DOCTYPE, Html, html};
 use strata_diagnosis::findings::lasting;
 
 use super::browser;
@@ -61,7 +61,7 @@ pub(super) async fn script() -> Response {
 
 /// Wraps `body` in the layout that the status pages and the key browser share. `tools` ends the
 /// header.
-pub(super) fn document(title: &str, style_path: &str, tools: Markup, body: Markup) -> String {
+pub(super) fn document(title: &str, style_path: &str, tools: Html, body: Html) -> String {
     let page = html! {
         (DOCTYPE)
         html lang="en" {
@@ -82,7 +82,7 @@ pub(super) fn document(title: &str, style_path: &str, tools: Markup, body: Marku
 }
 
 /// Renders a status page, which refreshes itself.
-fn frame(title: &str, content: Markup) -> String {
+fn frame(title: &str, content: Html) -> String {
     let search = html! {
         form action="/find" role="search" {
             input name="q" type="search" placeholder="key, prefix, region 2, node 1" aria-label="Key, prefix, region or node" required;
@@ -106,7 +106,7 @@ fn note(code: StatusCode, title: &str, text: &str) -> Response {
 }
 
 /// Renders a message of the command line, whose backticks enclose commands.
-pub(super) fn prose(text: &str) -> Markup {
+pub(super) fn prose(text: &str) -> Html {
     html! {
         @for (place, part) in text.split('`').enumerate() {
             @if place % 2 == 1 { code { (part) } } @else { (part) }
@@ -115,7 +115,7 @@ pub(super) fn prose(text: &str) -> Markup {
 }
 
 /// Fills a section for which the scheduler has sent no current data.
-fn unknown() -> Markup {
+fn unknown() -> Html {
     html! { p.quiet { "Not known: there is no current report from the scheduler." } }
 }
 
@@ -124,7 +124,7 @@ fn ms(micros: u64) -> String {
 }
 
 /// Renders a time as a short label, with the full date as its tooltip.
-pub(super) fn when(at_ms: u64) -> Markup {
+pub(super) fn when(at_ms: u64) -> Html {
     // Clamp the time, because it may come from another node and `httpdate` supports only years up
     // to 9999.
     const LAST_MS: u64 = 253_402_300_799_000;

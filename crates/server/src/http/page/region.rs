@@ -8,7 +8,7 @@ use std::time::Duration;
 use axum::extract::{Path, State as Extracted};
 use axum::http::StatusCode;
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 use strata_diagnosis::findings::size;
 use strata_proto::KNOWN_LEADER_ONLY;
 use strata_proto::metapb::{Peer, Region};
@@ -95,7 +95,7 @@ pub(in crate::http) async fn region(Extracted(state): Shared, Path(id): Path<Str
     response(StatusCode::OK, frame(&title, content))
 }
 
-fn of_region(state: &Arc<HttpState>, region: &Region, leader: Option<&Peer>) -> Markup {
+fn of_region(state: &Arc<HttpState>, region: &Region, leader: Option<&Peer>) -> Html {
     let names = &state.overview.evaluation().key_names;
     html! {
         dl {
@@ -113,7 +113,7 @@ fn of_region(state: &Arc<HttpState>, region: &Region, leader: Option<&Peer>) -> 
     }
 }
 
-fn replica(found: &RegionState) -> Markup {
+fn replica(found: &RegionState) -> Html {
     html! {
         h2 { "The replica on this node" }
         dl {
@@ -128,7 +128,7 @@ fn replica(found: &RegionState) -> Markup {
 }
 
 /// Renders the latency of the sampled calls, grouped by method.
-fn calls(samples: &[CallSample]) -> Markup {
+fn calls(samples: &[CallSample]) -> Html {
     let mut by_call: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
     for sample in samples {
         let took = sample.took.as_micros() as u64;
@@ -155,7 +155,7 @@ fn median(all: &[u64]) -> u64 {
     all.get(all.len() / 2).copied().unwrap_or(0)
 }
 
-fn stages(samples: &[WriteSample]) -> Markup {
+fn stages(samples: &[WriteSample]) -> Html {
     html! {
         @match samples.last() {
             None => p.quiet { "No recent writes were sampled on this node; see the leader's page." },

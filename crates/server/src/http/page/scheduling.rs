@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use strata_diagnosis::findings::describe_topology;
 use strata_proto::stratapb::SchedulingSummary;
 
@@ -21,7 +21,7 @@ pub(super) fn newest(state: &State, now: Duration) -> Option<&SchedulingSummary>
         .map(|(_, summary)| summary)
 }
 
-pub(super) fn section(summary: &SchedulingSummary) -> Markup {
+pub(super) fn section(summary: &SchedulingSummary) -> Html {
     let stores =
         |ids: &[u64]| html! { @for id in ids { a href=(format!("/nodes/{id}")) { (id) } " " } };
     html! {

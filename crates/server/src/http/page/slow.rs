@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use strata_diagnosis::key_names::KeyNames;
 use strata_keys::text::abbreviated;
 use strata_proto::stratapb::SlowRequest;
@@ -16,7 +16,7 @@ use crate::overview::State;
 const REQUESTS_SHOWN: usize = 15;
 
 /// Renders the section. It includes the last requests that an unresponsive node reported.
-pub(super) fn section(state: &State, now: Duration) -> Markup {
+pub(super) fn section(state: &State, now: Duration) -> Html {
     let (mut requests, mut missing) = (Vec::new(), Vec::new());
     for (id, known) in &state.nodes {
         let lists = known.summary.iter().flat_map(|summary| &summary.slow);
@@ -53,7 +53,7 @@ pub(super) fn section(state: &State, now: Duration) -> Markup {
     }
 }
 
-fn row(store_id: u64, request: &SlowRequest, names: &KeyNames) -> Markup {
+fn row(store_id: u64, request: &SlowRequest, names: &KeyNames) -> Html {
     let key = abbreviated(&request.key);
     html! {
         tr {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use strata_diagnosis::findings::{newest_gc, uses_transactions};
 use strata_proto::stratapb::{GcSummary, TxnFigures};
 use strata_txn::Timestamp;
@@ -30,7 +30,7 @@ const COLUMNS: [Column; 8] = [
 
 /// Renders the status page's section on transactions, or returns `None` if no node reports that
 /// they are in use.
-pub(super) fn section(state: &State, now: Duration) -> Option<Markup> {
+pub(super) fn section(state: &State, now: Duration) -> Option<Html> {
     let summaries = || state.nodes.values().filter_map(|known| known.summary(now));
     let mut latest = state.nodes.values().flat_map(|known| &known.summary);
     if !latest.any(uses_transactions) {
@@ -71,7 +71,7 @@ pub(super) fn section(state: &State, now: Duration) -> Option<Markup> {
     })
 }
 
-fn garbage_collection(gc: &GcSummary) -> Markup {
+fn garbage_collection(gc: &GcSummary) -> Html {
     html! {
         p {
             @if gc.gc_safe_point == 0 {

@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use strata_access::scope_name;
 use strata_proto::stratapb::{ScopeReport, UsageFigures, UsageReport};
 
@@ -45,7 +45,7 @@ fn highest(usage: &UsageReport, figure: fn(&ScopeReport) -> u64) -> Option<&Scop
 }
 
 /// Lists the keyspaces and granted prefixes, with the busiest first.
-pub(super) fn scopes(usage: &UsageReport) -> Markup {
+pub(super) fn scopes(usage: &UsageReport) -> Html {
     html! {
         p {
             @if let Some(used) = highest(usage, load) {
@@ -68,7 +68,7 @@ pub(super) fn scopes(usage: &UsageReport) -> Markup {
     }
 }
 
-fn scope_table(usage: &UsageReport) -> Markup {
+fn scope_table(usage: &UsageReport) -> Html {
     let mut scopes = Vec::from_iter(&usage.scopes);
     scopes.sort_by_key(|used| (is_total(used), Reverse((load(used), figures(used).bytes))));
     html! {
@@ -86,7 +86,7 @@ fn scope_table(usage: &UsageReport) -> Markup {
     }
 }
 
-fn scope_row(used: &ScopeReport) -> Markup {
+fn scope_row(used: &ScopeReport) -> Html {
     let figures = figures(used);
     let prefix = used.scope.clone().unwrap_or_default().prefix;
     let keys = link(&[("keyspace", used.keyspace.as_bytes()), ("prefix", &prefix)]);
@@ -107,7 +107,7 @@ fn scope_row(used: &ScopeReport) -> Markup {
 }
 
 /// Lists the busiest and largest regions. `page.js` sorts them by the cells' `data-value`.
-pub(super) fn regions(usage: &UsageReport, names: &KeyNames) -> Markup {
+pub(super) fn regions(usage: &UsageReport, names: &KeyNames) -> Html {
     let mut starts = Vec::from_iter(usage.regions.iter().map(|region| &region.start_key));
     starts.sort_unstable();
     html! {
