@@ -115,7 +115,6 @@ test-sim: setup-tests ## the part of make test that runs simulated clusters and 
 
 # The commit of the latest release.
 LATEST := 0c8ece24
-EARLIER := 3ee33d5 a383571 7b38889e 9f56773b 2438fc5b 51f614c1 a11eba61
 
 test-ci: setup-tests build-dev ## the process tests in tests/ci, and the alerts
 	scripts/test-tools.sh chromium promtool go haproxy

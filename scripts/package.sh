@@ -39,10 +39,8 @@ for page in README.md CHANGELOG.md SECURITY.md docs/*.md docs/*.png docs/*/*.md 
 # Not under /usr/share/doc, which minimal systems exclude. The symlink keeps the manual's links working.
 for file in monitoring/{alerts.yml,grafana.json}; do put "$file" "usr/share/strata/$file"; done
 ln -s ../../strata/monitoring "$root/usr/share/doc/strata/monitoring"
-install -d "$root/etc/strata" "$root/usr/share/man/man1"
-# Each setting in a comment, with its default: the file stays right when a default changes.
-sed 's/^\([a-z].*=\)/# \1/' config/strata.toml > "$root/etc/strata/strata.toml"
-chmod 644 "$root/etc/strata/strata.toml"
+install -d "$root/usr/share/man/man1"
+put config/strata.toml etc/strata/strata.toml
 "$program" man --dir "$root/usr/share/man/man1" >/dev/null
 gzip -9n "$root"/usr/share/man/man1/*
 "$program" completions bash > "$root/completions"

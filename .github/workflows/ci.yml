@@ -90,12 +90,12 @@ jobs:
 
       - uses: actions/cache@v5
         with:
-          # RocksDB, earlier releases and test tools. Cargo's output would crowd out the quota.
+          # RocksDB, the latest release and test tools. Cargo's output would crowd out the quota.
           path: |
             ~/.cache/strata/*
             !~/.cache/strata/target
             /usr/local/cargo/registry/cache
-          key: bookworm-${{ runner.arch }}-${{ matrix.stage == 'soak-upgrades' && 'releases-' || '' }}${{ hashFiles('Cargo.lock', 'Makefile', 'scripts/*.sh') }}
+          key: bookworm-${{ runner.arch }}-${{ hashFiles('Cargo.lock', 'Makefile', 'scripts/*.sh') }}
           restore-keys: bookworm-${{ runner.arch }}-
 
       - run: .ci/run ${{ matrix.stage }}

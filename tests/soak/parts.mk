@@ -1,7 +1,7 @@
 # The parts of `make soak`, which docs/testing.md describes. `make soak-PART` runs one of them.
 
 SEED_PARTS := seeds-raw seeds-txn seeds-feed seeds-liveness seeds-advice
-PROCESS_PARTS := backup cluster disks http nemesis clients seaweedfs upgrades repeat-ci
+PROCESS_PARTS := backup cluster disks http nemesis clients seaweedfs repeat-ci
 PARTS := searches $(SEED_PARTS) seeds-membership repeat-test $(PROCESS_PARTS) latency packages crates
 
 # Selects all fresh seeds. Pass the printed value to repeat a part.
@@ -63,10 +63,6 @@ soak-nemesis:
 soak-clients soak-seaweedfs:
 	scripts/test-tools.sh go java python3.11 minio haproxy
 	$(ALONE) $(WITH_SERVER) default --test $@
-
-soak-upgrades:
-	for commit in $(EARLIER); do scripts/released.sh $$commit || exit; done
-	$(WITH_SERVER) default --test $@ --test-threads 1
 
 soak-packages: test-containers test-image
 

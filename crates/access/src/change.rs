@@ -18,7 +18,7 @@ use strata_proto::stratapb::{
 
 use crate::policy::{
     DEFAULT_KEYSPACE, KEYSPACE_ID_MAX, PREFIX_BYTES_MAX, check_keyspace_name, check_user_name,
-    find_keyspace, role_name, shown, user_position,
+    find_keyspace, role_name, shown, user_position, uses_last_name,
 };
 use crate::scopes::name_of;
 
@@ -68,6 +68,8 @@ pub fn apply(
     if next == *policy {
         return Ok(None);
     }
+    // Record the rule, so that enabling or disabling access control renames nobody.
+    next.last_common_name.get_or_insert(uses_last_name(policy));
     // Check the size limit only for additions, so that other changes remain possible when the
     // policy is full.
     let is_addition = matches!(change, Change::AddUser(_) | Change::Grant(_))

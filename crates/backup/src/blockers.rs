@@ -7,7 +7,6 @@
 use strata_client::{Timestamp, TxnError};
 use strata_proto::keyspacepb::KeyspaceMeta;
 use strata_proto::stratapb::Version1Use;
-use strata_raftstore::ERASURE_LEVEL;
 
 use crate::cluster::Cluster;
 use crate::erasures::TxnRanges;
@@ -22,9 +21,6 @@ pub(crate) async fn earlier_time(
     progress: &dyn Progress,
 ) -> Result<Option<Time>> {
     let status = cluster.raw.admin().status().await?;
-    if status.level < ERASURE_LEVEL {
-        return Ok(None);
-    }
     let (now, mut holders) = (cluster.txn.timestamp().await?, Vec::new());
     let v1 = (status.api_v1() == Version1Use::Transactional).then_some(Space::TxnV1);
     for space in v1.into_iter().chain([Space::TxnV2]) {
@@ -53,7 +49,7 @@ pub(crate) async fn earlier_time(
             ));
             Ok(Some(Time::At(before.version())))
         }
-        Err(Error::Time(_) | Error::NoHistory) => {
+        Err(Error::Time(_)) => {
             progress.warn(&format!(
                 "transaction {holder} keeps a key locked, and no earlier time is readable. {advice}"
             ));

@@ -6,16 +6,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use strata_client::{RawClient, Scan, Timestamp, TxnClient, TxnError};
 use strata_proto::keyspacepb::KeyspaceMeta;
-use strata_proto::stratapb::{AccessPolicy, StoredPair, Version1Use};
-use strata_raftstore::{ACCESS_LEVEL, RESTORE_LEVEL};
-use tokio::time::{Instant, sleep};
+use strata_proto::stratapb::{AccessPolicy, ErasureList, StoredPair, Version1Use};
 
 use crate::policy::is_live;
 use crate::space::{Api, Scope, SpaceExt};
 use crate::{Error, Result, Space};
 
-/// Maximum wait for the cluster level to rise after the cluster has been started or upgraded.
-const LEVEL_WAIT: Duration = Duration::from_secs(60);
 /// Delay before a call to the scheduler is retried.
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
@@ -33,59 +29,30 @@ pub(crate) struct Page {
 }
 
 impl Cluster {
-    /// Creates the clients, and waits until the cluster level supports backups.
-    ///
-    /// # Errors
-    /// Some node runs a version that does not support backups.
-    pub(crate) async fn new(client: &RawClient) -> Result<Self> {
-        let cluster = Self::at_any_level(client);
-        cluster
-            .await_level(RESTORE_LEVEL, Error::OldCluster)
-            .await?;
-        Ok(cluster)
-    }
-
-    /// Creates the clients without reading the status, which only administrators may do.
-    pub(crate) fn at_any_level(client: &RawClient) -> Self {
+    pub(crate) fn new(client: &RawClient) -> Self {
         Cluster {
             raw: client.clone(),
             txn: TxnClient::new(client.scheduler().clone()),
         }
     }
 
-    /// Waits until the cluster level is at least `level`. If that level is not reached, returns the
-    /// error `too_old(current_level)`.
-    pub(crate) async fn await_level(&self, level: u64, too_old: fn(u64) -> Error) -> Result<()> {
-        let deadline = Instant::now() + LEVEL_WAIT;
-        loop {
-            let status = self.raw.admin().status().await?;
-            if status.level >= level {
-                return Ok(());
-            }
-            let mut reporting = status
-                .stores
-                .iter()
-                .filter(|store| store.last_report_ago_ms.is_some());
-            let is_outdated = reporting.any(|store| (1..level).contains(&store.level));
-            // Fail at the deadline. Fail immediately if some node runs an earlier release, because
-            // waiting cannot help. A status without an API v1 mode also indicates an earlier
-            // release.
-            if is_outdated || status.api_v1.is_none() || Instant::now() >= deadline {
-                return Err(too_old(status.level));
-            }
-            sleep(RETRY_PAUSE).await;
-        }
+    /// Returns the keyspaces, users and grants.
+    pub(crate) async fn policy(&self) -> Result<AccessPolicy> {
+        Ok(self
+            .raw
+            .admin()
+            .access(false)
+            .await?
+            .policy
+            .unwrap_or_default())
     }
 
-    /// Returns the keyspaces, users and grants. If the cluster level is too low for access control,
-    /// returns an empty policy without asking for it, because the nodes may not implement that
-    /// call.
-    pub(crate) async fn policy(&self) -> Result<AccessPolicy> {
-        let admin = self.raw.admin();
-        if admin.status().await?.level < ACCESS_LEVEL {
-            return Ok(AccessPolicy::default());
-        }
-        Ok(admin.access(false).await?.policy.unwrap_or_default())
+    /// Returns the erasures after `after_number`. The first such call begins their record.
+    pub(crate) async fn erasures(&self, after_number: u64) -> Result<ErasureList> {
+        let list = self.raw.admin().erasures(after_number).await?;
+        (list.recorded_since > 0)
+            .then_some(list)
+            .ok_or(Error::NoHistory)
     }
 
     pub(crate) async fn api_v1(&self) -> Result<Version1Use> {
@@ -244,9 +211,9 @@ pub(crate) fn is_expired(pair: &StoredPair, now_ms: u64) -> bool {
 /// Returns the key spaces in `spaces` that contain at least one key.
 ///
 /// # Errors
-/// The cluster does not respond, or some node runs an earlier version.
+/// The cluster does not respond.
 pub async fn spaces_with_data(client: &RawClient, spaces: &[Space]) -> Result<Vec<Space>> {
-    let cluster = Cluster::new(client).await?;
+    let cluster = Cluster::new(client);
     let (timestamp, mut found) = (cluster.txn.timestamp().await?, Vec::new());
     for space in spaces {
         if cluster

@@ -13,7 +13,6 @@ use bytes::Bytes;
 use strata_access::find_keyspace;
 use strata_client::{RawClient, Timestamp};
 use strata_proto::stratapb::{AccessPolicy, ArchiveHeader, StoredPair, Version1Use};
-use strata_raftstore::ERASURE_LEVEL;
 use strata_scheduler::overlap;
 use tokio::sync::mpsc;
 
@@ -63,7 +62,7 @@ pub async fn create(
     options: CreateOptions,
     output: impl Write + Send + 'static,
 ) -> Result<Summary> {
-    let cluster = Cluster::new(client).await?;
+    let cluster = Cluster::new(client);
 
     let mut policy = cluster.policy().await?;
     let find = |name: &String| match find_keyspace(&policy, name).filter(is_live) {
@@ -105,9 +104,6 @@ pub async fn create(
         requested => requested,
     };
     let (erasures, hold) = if let Some(time) = at {
-        cluster
-            .await_level(ERASURE_LEVEL, |_| Error::NoHistory)
-            .await?;
         let time = time.resolve(cluster.txn.timestamp().await?).version();
         if options.allow_erased {
             erased = past::skip_erased(&cluster, &mut ranges, time, &*options.progress).await?;
@@ -116,16 +112,13 @@ pub async fn create(
         let (timestamp, erasures) = past::begin(&cluster, &ranges, keyspace.as_ref(), time).await?;
         let hold = Hold::acquire_at(&cluster, service, timestamp).await;
         (
-            Some(erasures),
+            erasures,
             past::explain(&cluster, &ranges, timestamp, hold).await?,
         )
-    } else if client.admin().status().await?.level < ERASURE_LEVEL {
-        options.progress.warn("until all nodes are upgraded, a backup cannot detect a concurrent deletion of a transactional range");
-        (None, Hold::acquire(&cluster, service).await?)
     } else {
         let erasures =
             ErasureWatch::begin(&cluster, ranges.clone(), policy::deleted_ids(&policy)).await?;
-        (Some(erasures), Hold::acquire(&cluster, service).await?)
+        (erasures, Hold::acquire(&cluster, service).await?)
     };
     options.progress.begin(Stage::Reading, None);
     let (queue, pages) = mpsc::channel(QUEUED_PAGES_MAX);
@@ -134,7 +127,7 @@ pub async fn create(
         scope,
         included: Included::new(&policy.keyspaces),
         timestamp: hold.timestamp,
-        erasures,
+        erasures: Some(erasures),
         pace: Pace::new(options.progress.clone(), options.rate_limit),
         queue,
     };
@@ -237,7 +230,7 @@ struct Copy<'a> {
     scope: Scope<'a>,
     included: Included,
     timestamp: Timestamp,
-    /// Set while transactional keys are read, if the cluster records erasures.
+    /// Set while transactional keys are read.
     erasures: Option<ErasureWatch>,
     pace: Pace,
     queue: mpsc::Sender<Queued>,

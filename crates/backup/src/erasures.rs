@@ -85,12 +85,11 @@ impl ErasureWatch {
         ranges: TxnRanges,
         deleted_ids: impl IntoIterator<Item = u32>,
     ) -> Result<Self> {
-        let admin = cluster.raw.admin();
         let mut watch = Self::new(ranges, deleted_ids);
         // The first pass may take long. The second covers the erasures that began meanwhile, so that
         // they do not fail the backup.
         for _ in 0..2 {
-            let list = admin.erasures(watch.seen).await?;
+            let list = cluster.erasures(watch.seen).await?;
             watch.seen = list.last_number;
             for (is_api_v2, api) in [(false, ApiVersion::V1), (true, ApiVersion::V2AllKeyspaces)] {
                 let client = cluster.txn.clone().with_api_version(api);

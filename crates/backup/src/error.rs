@@ -20,18 +20,6 @@ pub enum Error {
     /// A transactional call failed.
     #[error(transparent)]
     Txn(#[from] strata_client::TxnError),
-    /// The cluster level is too low for backups, because some node runs an earlier version.
-    #[error(
-        "the cluster is at level {0}, but backups need level {needed}: upgrade all nodes, or stop them and use `strata backup salvage`",
-        needed = strata_raftstore::RESTORE_LEVEL
-    )]
-    OldCluster(u64),
-    /// The target cannot record keyspaces or users, because some node runs an earlier version.
-    #[error(
-        "the cluster is at level {0}, but keyspaces and users need level {needed}: upgrade all nodes",
-        needed = strata_raftstore::ACCESS_LEVEL
-    )]
-    OldTarget(u64),
     /// The keyspace to back up does not exist, or its deletion began before the backup ended.
     #[error("keyspace {0:?} does not exist, or is being deleted: see `strata keyspace list`")]
     NoKeyspace(String),
@@ -53,8 +41,10 @@ pub enum Error {
     /// The data of the requested time cannot be read. The message names the times that can.
     #[error("{0}")]
     Time(String),
-    /// The cluster does not record erasures, so it cannot prove that an earlier time is intact.
-    #[error("--at needs cluster level {needed}: upgrade all nodes", needed = strata_raftstore::ERASURE_LEVEL)]
+    /// The cluster does not record erasures, so it cannot prove that a snapshot is intact.
+    #[error(
+        "some node runs a release before 0.8.0: upgrade it, or use that release's command line"
+    )]
     NoHistory,
     /// The archive does not cover the selected keyspace or prefix.
     #[error("the archive does not cover {0}: see `strata backup verify`")]

@@ -147,10 +147,7 @@ pub(crate) async fn check(
     keyspace: Option<&KeyspaceMeta>,
     timestamp: Timestamp,
 ) -> Result<()> {
-    let list = cluster.raw.admin().erasures(0).await?;
-    if list.recorded_since == 0 {
-        return Err(Error::NoHistory);
-    }
+    let list = cluster.erasures(0).await?;
     let now = cluster.txn.timestamp().await?;
     let since = match keyspace {
         Some(keyspace) => named_since(cluster, keyspace, &list).await?,

@@ -118,12 +118,6 @@ impl Admin {
                         Ok(Err(status)) if is_refusal(&status) => {
                             return Err(Error::refused(status.message()));
                         }
-                        Ok(Err(status))
-                            if region_id == SYSTEM_REGION_ID
-                                && status.code() == tonic::Code::NotFound =>
-                        {
-                            return Err(older_version(&address));
-                        }
                         Ok(Err(status)) => budget.note(channels::describe(&status)),
                     }
                 }
@@ -337,9 +331,6 @@ impl Admin {
         };
         let (records, mut waiters) = match tokio::time::timeout(time, calls).await {
             Ok(Ok(responses)) => responses,
-            Ok(Err(status)) if status.code() == tonic::Code::Unimplemented => {
-                return Err(older_version(&address));
-            }
             Ok(Err(status)) => {
                 denial(&status).map_or(Ok(()), Err)?;
                 return Err(failed(format!(
@@ -414,7 +405,6 @@ impl Admin {
             last: format!("{address}: {reason}"),
         };
         let failed = |status: tonic::Status| match status.code() {
-            tonic::Code::Unimplemented => older_version(&address),
             tonic::Code::InvalidArgument => Error::refused(status.message()),
             _ => denial(&status).unwrap_or_else(|| exhausted(&channels::describe(&status))),
         };

@@ -14,8 +14,8 @@ use strata_proto::keyspacepb::KeyspaceMeta;
 use strata_proto::metapb::Region;
 use strata_proto::pdpb::GetRegionByIdRequest;
 use strata_proto::stratapb::{
-    ChangeKeyspaceRequest, ChangeKeyspaceResponse, ClusterDecisions, Connectivity, NodeSummary,
-    Pulse, SetApiV1Response,
+    ChangeKeyspaceRequest, ChangeKeyspaceResponse, ClusterDecisions, Connectivity, Pulse,
+    SetApiV1Response,
 };
 use strata_raftstore::{Containment, Error, RegionsStamp, RequestHeader};
 use strata_txn::{ClusterView as _, LedRegions};
@@ -143,12 +143,12 @@ impl Control {
             return;
         }
         while (within(host, host.now() + ADMISSION_LOG_INTERVAL, admitted()).await).is_none() {
-            warn!(self.context.logger, "this store has a new data directory and does not join until these stores have recorded it";
-                "missing" => format!("{:?}", cluster.awaited_stores()));
+            warn!(self.context.logger, "this store does not take part in its cluster yet";
+                "reason" => cluster.awaited());
         }
         info!(
             self.context.logger,
-            "admitted: every initial store has recorded this data directory"
+            "admitted: this store takes part in its cluster"
         );
         host.send(StoreInput::Admitted);
     }
@@ -209,15 +209,9 @@ impl Control {
         if self.containment() == Containment::Withdrawn {
             return Some("this node's data is damaged".to_owned());
         }
-        // Read the list of awaited stores before checking whether this store is admitted, because
-        // the list is cleared on admission.
-        let (cluster, missing) = (self.cluster(), self.cluster().awaited_stores());
-        if !cluster.is_admitted() {
-            return Some(format!(
-                "waiting for stores {missing:?} to record this store's data directory"
-            ));
-        }
-        (cluster.client_cluster_id() == 0).then(|| BOOTSTRAPPING.to_owned())
+        let cluster = self.cluster();
+        (cluster.awaited())
+            .or_else(|| (cluster.client_cluster_id() == 0).then(|| BOOTSTRAPPING.to_owned()))
     }
 
     /// Returns the cluster ID that clients see, waiting for at most `time` until it is decided.
@@ -276,13 +270,6 @@ impl Control {
         let mut members = Vec::from_iter(self.cluster().client_addresses());
         members.sort_by_cached_key(|(id, _)| self.context.health.is_unreachable(*id));
         members
-    }
-
-    /// Passes on another node's summary, which matters only at old cluster levels.
-    pub fn on_summary(&self, summary: &NodeSummary) {
-        self.context
-            .health
-            .on_summary(self.cluster().level_in_use().get(), summary);
     }
 
     /// Records that the stream to a store has opened or failed.
@@ -463,7 +450,7 @@ impl Control {
     /// `caller` is the user's name, for the log.
     ///
     /// # Errors
-    /// The change is refused, the cluster level is too low, or region 1 did not respond.
+    /// The change is refused, or region 1 did not respond.
     pub async fn change_keyspace(
         &self,
         leaders: &dyn RegionLeaders,

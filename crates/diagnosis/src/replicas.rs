@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use strata_control::{Control, is_far_behind};
+use strata_control::Control;
 use strata_proto::metapb::PeerRole;
 use strata_proto::stratapb::{Connectivity, LaggingReplica, ReplicaGroup};
 use strata_raftstore::{LocalRegion, LocalRegions, RegionsStamp, SYSTEM_REGION_ID};
@@ -18,6 +18,8 @@ use crate::findings::{REGIONS_NAMED, ReplicaReport, merge_groups};
 
 /// Why a removed node serves no page about its cluster.
 pub const REMOVED: &str = "this store was removed from the cluster";
+/// A replica that lacks this many entries counts as far behind.
+pub const FAR_BEHIND_ENTRIES: u64 = 100_000;
 /// Maximum number of lagging replicas in a summary.
 const LAGGING_MAX: usize = 20;
 /// If the store has at most this many regions, a request handler recounts the replicas itself. With
@@ -37,7 +39,7 @@ pub struct Replicas {
     /// The followers that lag the most, across all regions that this store leads. The worst is
     /// first.
     pub lagging: Vec<LaggingReplica>,
-    /// Number of replicas that [lag too far](is_far_behind).
+    /// Number of replicas that need a snapshot, or lack [`FAR_BEHIND_ENTRIES`].
     pub behind: usize,
     /// The largest number of log entries by which any replica lags.
     pub lag_entries: u64,
@@ -77,7 +79,11 @@ impl Replicas {
                 }));
             }
         }
-        all.behind = all.lagging.iter().filter(|lag| is_far_behind(lag)).count();
+        all.behind = all
+            .lagging
+            .iter()
+            .filter(|lag| lag.needs_snapshot || lag.entries >= FAR_BEHIND_ENTRIES)
+            .count();
         all.lag_entries = all.lagging.iter().map(|lag| lag.entries).max().unwrap_or(0);
         all.lagging
             .sort_by_key(|lag| Reverse((lag.needs_snapshot, lag.entries)));

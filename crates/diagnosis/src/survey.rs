@@ -75,17 +75,9 @@ impl Diagnosis {
         &self.page.findings
     }
 
-    /// Returns the verdict on a store. Version 0.4.0 names only silent stores, and earlier ones none.
+    /// Returns the verdict on a store.
     pub fn verdict(&self, store_id: u64) -> Option<VerdictReport> {
-        if let Some(verdicts) = &self.page.verdicts {
-            return Some(verdicts.get(&store_id)?.report.clone());
-        }
-        let silent = &self.status.connectivity.as_ref()?.silent;
-        silent.contains(&store_id).then(|| VerdictReport {
-            condition: Condition::Silent.name().to_owned(),
-            reason: format!("node {store_id} is not responding"),
-            age_ms: 0,
-        })
+        Some(self.page.verdicts.get(&store_id)?.report.clone())
     }
 
     /// Returns the addresses of the cluster's stores, by ID.
@@ -119,7 +111,6 @@ impl Diagnosis {
             self.cluster_id().is_some(),
             self.has_majority() == Some(true),
             self.status.admitted != Some(false),
-            self.page.verdicts.is_some(),
             self.page.known,
             self.status.store_list_version,
             self.page.answering,
@@ -130,11 +121,7 @@ impl Diagnosis {
 
     /// Returns whether this node knows that another store was removed.
     fn has_removed(&self, store_id: u64) -> bool {
-        match &self.status.removed {
-            Some(removed) => removed.contains(&store_id),
-            // Older versions do not list removed stores, but they cannot add members either.
-            None => !self.members().is_empty() && !self.members().contains_key(&store_id),
-        }
+        self.status.removed.contains(&store_id)
     }
 
     /// If the cluster has no contact with the node `other`, but that node has responded to the
@@ -159,8 +146,8 @@ impl Diagnosis {
         found.retain(|one| !is_about(one) || is_silent(one) && !explains);
         found.splice(place..place, own);
         if explains
-            && let Some(verdict) = self.page.verdicts.as_mut().and_then(|all| all.get_mut(&id))
-            && let Some(own) = other.page.verdicts.as_ref().and_then(|all| all.get(&id))
+            && let Some(verdict) = self.page.verdicts.get_mut(&id)
+            && let Some(own) = other.page.verdicts.get(&id)
         {
             verdict.clone_from(own);
         }
@@ -176,7 +163,6 @@ impl Diagnosis {
             endpoint(&self.address) + connection_flags,
         );
         for finding in &mut self.page.findings {
-            // An older version sends no remedy, so this supplies the usual one.
             let Some(Finding {
                 kind, mut remedy, ..
             }) = finding.known()
@@ -464,22 +450,6 @@ mod tests {
             status: serde_json::from_value(status).unwrap(),
             ..Diagnosis::default()
         }
-    }
-
-    #[test]
-    fn older_versions_are_judged_by_the_fields_that_they_have() {
-        let oldest = diagnosis(json!({}), json!({ "members": { "1": "a:1" } }));
-        assert!(oldest.has_removed(2) && !oldest.has_removed(1));
-        assert_eq!(oldest.verdict(2), None);
-        assert_eq!(oldest.has_majority(), None);
-
-        let status = json!({
-            "members": { "1": "a:1" }, "removed": [],
-            "connectivity": { "silent": [2], "cut_off": false },
-        });
-        let later = diagnosis(json!({}), status);
-        assert!(!later.has_removed(2) && later.finds(2, &[Condition::Silent]));
-        assert!(later.rank() > oldest.rank());
     }
 
     #[test]

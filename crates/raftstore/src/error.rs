@@ -2,9 +2,7 @@
 
 use bytes::Bytes;
 use strata_proto::metapb::{Peer, Region};
-use strata_proto::refusal::{NEEDS_LEVEL, TOO_LARGE};
-
-use crate::level::COUNTER_LEVEL;
+use strata_proto::refusal::TOO_LARGE;
 
 /// Free space of a disk that is nearly full.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -177,22 +175,6 @@ pub enum Error {
 /// The reason why a request can never be served.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidRequest {
-    /// Some stores may not support writes of the empty key yet.
-    #[error("the empty key can be written once every node runs this version: see `strata status`")]
-    EmptyKey,
-    /// Some stores may not support transactional writes yet.
-    #[error("transactions are available once every node runs this version: see `strata status`")]
-    TransactionsNotYet,
-    /// Some stores may not support the restore commands yet.
-    #[error("backups and restores are available once every node runs this version")]
-    BackupsNotYet,
-    /// Some stores may not support checkpoints yet.
-    #[error("replicas can be compared once every node runs this version")]
-    CheckpointsNotYet,
-    /// An add to a counter was refused, because the cluster level is too low: some stores may not
-    /// support the command yet.
-    #[error("{}: upgrade all nodes", NEEDS_LEVEL.about("a counter", COUNTER_LEVEL))]
-    CountersNotYet,
     /// The key is longer than the store allows.
     #[error("a key of {}", TOO_LARGE.about(.bytes, .limit_bytes))]
     KeyTooLarge {
@@ -271,9 +253,6 @@ pub enum InvalidRequest {
 /// The reason why a split request is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SplitError {
-    /// Some stores may not support splits yet.
-    #[error("regions can be split once every node runs this version: see `strata status`")]
-    NotYet,
     /// The request contains no split key.
     #[error("no split key was specified")]
     NoKey,

@@ -144,7 +144,7 @@ impl Journal {
         Ok(journal)
     }
 
-    /// Enables the journal at least until `deadline`. Requires [`FEED_LEVEL`](crate::FEED_LEVEL).
+    /// Enables the journal at least until `deadline`.
     pub fn keep_until(&self, deadline: Duration) {
         let mut state = self.state.lock();
         state.until = state.until.max(deadline);

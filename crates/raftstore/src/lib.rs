@@ -69,14 +69,7 @@ pub use held_logs::{HELD_LOG_BYTES_MAX, HeldLogs};
 pub use journal::{
     FEED_FAMILIES, Journal, JournalItem, JournalRecord, JournalSplit, RegionVersion,
 };
-pub use level::{
-    ACCESS_LEVEL, BACKUP_REPORT_LEVEL, CLIENT_CLUSTER_ID_LEVEL, CLOCK_RECORD_LEVEL,
-    COMMON_NAME_LEVEL, COUNTER_LEVEL, ClusterLevel, EMPTY_KEY_LEVEL, ERASURE_LEVEL, FEED_LEVEL,
-    FRAGMENT_LEVEL, HEALTH_LEVEL, HISTORY_LEVEL, HTTP_API_LEVEL, KNOWN_LEVEL, LEADER_ZONE_LEVEL,
-    MEMBERSHIP_LEVEL, MERGE_LEVEL, PULSE_LEVEL, RESTORE_LEVEL, ROLLBACK_POINTER_LEVEL,
-    SCOPED_RESTORE_LEVEL, SLEEP_LEVEL, SPLIT_LEVEL, TRANSACTION_LEVEL, USAGE_LEVEL, VERIFY_LEVEL,
-    WITNESS_LEVEL,
-};
+pub use level::{ClusterLevel, FLOOR_LEVEL, KNOWN_LEVEL};
 pub use liveness::Liveness;
 pub use local_regions::{
     Checkpoint, CheckpointReaders, CheckpointSlot, HeldFor, LaggingPeer, LocalRegion, LocalRegions,

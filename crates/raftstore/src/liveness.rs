@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// number* identifies one run of a store's process, and is never 0.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Liveness {
-    /// This store's boot number, or 0 until the cluster level allows regions to sleep.
+    /// This store's boot number, or 0 until the control plane has sent it.
     pub own_boot: u64,
     /// The boot number of each other store that is alive.
     pub boots: BTreeMap<u64, u64>,

@@ -161,7 +161,6 @@ impl QueueUsage {
 #[derive(Debug)]
 pub struct SendQueue {
     limits: QueueLimits,
-    may_fragment: bool,
     quantum: usize,
     bytes_since_pulse: usize,
     /// The bytes that were queued since the last pulse. They measure the load better than the bytes
@@ -188,7 +187,6 @@ impl SendQueue {
     pub fn new(limits: QueueLimits) -> Self {
         SendQueue {
             limits,
-            may_fragment: false,
             quantum: QUANTUM_MIN.min(limits.frame_bytes),
             bytes_since_pulse: 0,
             pushed_since_pulse: 0,
@@ -205,9 +203,8 @@ impl SendQueue {
         }
     }
 
-    /// Starts a new stream to a store that supports this cluster level.
-    pub fn connect(&mut self, level: u64) {
-        self.may_fragment = level >= crate::level::FRAGMENT_LEVEL;
+    /// Starts a new stream.
+    pub fn connect(&mut self) {
         if let Some((region_id, _)) = self.fragmenting.take() {
             self.await_turn(region_id);
         }
@@ -338,8 +335,7 @@ impl SendQueue {
                 (region_id, bytes, Some(Box::new(message)))
             }
         };
-        let is_whole =
-            message.is_some() && (!self.may_fragment || left <= WHOLE_QUANTA_MAX * self.quantum);
+        let is_whole = message.is_some() && left <= WHOLE_QUANTA_MAX * self.quantum;
         let bytes = if is_whole {
             left
         } else {

@@ -14,7 +14,7 @@ use strata_proto::stratapb::{
     ClusterDecisions, PinnedLeader, RegionReports, RegionReportsReply, RegionStep, StalePeer,
     StoreCondition,
 };
-use strata_raftstore::{KNOWN_LEVEL, PeerChange, RequestBody, merged_message};
+use strata_raftstore::{PeerChange, RequestBody, merged_message};
 
 use crate::loads::LoadMeter;
 
@@ -191,7 +191,7 @@ impl Agent {
             && reply
                 .decisions
                 .as_ref()
-                .is_some_and(|new| new.in_use < KNOWN_LEVEL || new.stores.is_none());
+                .is_some_and(|new| new.in_use < new.level || new.stores.is_none());
         self.decisions = reply.decisions;
         self.pause = match is_rising || reply.is_scheduling || !self.has_sent_pins {
             true => PAUSE_MIN,

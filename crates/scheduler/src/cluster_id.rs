@@ -10,13 +10,9 @@
 //! flag. If the flag is set, it shows no ID. Otherwise, it shows the hashed ID. An ID that clients
 //! have seen must never change, so a random ID is generated only if no store has cleared the flag:
 //! * A store sets the flag at bootstrap. It clears the flag when it connects with a store that
-//!   lacks the flag, such as a store that runs an earlier version.
-//! * Every report carries the flag. The scheduler's leader has therefore seen the flags of all
-//!   stores by the time it enables a cluster level. Later leaders learn both the level and the flag
-//!   from that leader's decisions.
-//! * Once [`CLIENT_CLUSTER_ID_LEVEL`] is in use, all stores refuse to talk to earlier versions.
-//!
-//! [`CLIENT_CLUSTER_ID_LEVEL`]: strata_raftstore::CLIENT_CLUSTER_ID_LEVEL
+//!   lacks the flag, such as one whose data directory an early release has created.
+//! * Every report carries the flag, and the first list waits until all stores have reported that they
+//!   follow the cluster level. Later leaders learn both the level and the flag from the decisions.
 
 use strata_proto::stratapb::{ClusterDecisions, StoreIdent};
 

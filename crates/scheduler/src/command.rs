@@ -5,8 +5,8 @@ use prost::Message;
 use strata_proto::metapb::{Region, Store};
 use strata_proto::stratapb::{
     AccessPolicy, AllocateIds, ClockReading, DecideVersion1, HttpApiSwitch, LeaderZones, PutStore,
-    ReportRegion, ReportRegions, ReserveTimestamps, StoreList, SystemRequest, SystemResponse,
-    Version1Use, system_request::Body,
+    ReportRegions, ReserveTimestamps, StoreList, SystemRequest, SystemResponse, Version1Use,
+    system_request::Body,
 };
 
 /// Why a command had no effect.
@@ -34,17 +34,11 @@ pub fn allocate_ids(count: u32) -> Bytes {
 
 /// Builds a command that raises the timestamp high-water mark to `until_ms`, in Unix milliseconds.
 /// The response contains the resulting mark.
-/// `ReserveTimestamps` names the cluster level that each further argument needs.
-pub fn reserve_timestamps(
-    until_ms: u64,
-    era_id: u64,
-    keeps_names: bool,
-    reading: Option<ClockReading>,
-) -> Bytes {
+pub fn reserve_timestamps(until_ms: u64, era_id: u64, reading: Option<ClockReading>) -> Bytes {
     request(Body::ReserveTimestamps(ReserveTimestamps {
         until_ms,
         era_id,
-        keeps_names,
+        keeps_names: true,
         reading,
     }))
 }
@@ -61,39 +55,35 @@ pub(crate) fn replace_stores(list: StoreList) -> Bytes {
 }
 
 /// Builds a command that replaces the access policy. The command is refused unless the version of
-/// `policy` directly follows the stored version. Requires
-/// [`ACCESS_LEVEL`](strata_raftstore::ACCESS_LEVEL).
+/// `policy` directly follows the stored version.
 pub fn replace_access(policy: AccessPolicy) -> Bytes {
     request(Body::ReplaceAccess(policy))
 }
 
-/// Like [`replace_access`], for the switch of the HTTP API. Requires
-/// [`HTTP_API_LEVEL`](strata_raftstore::HTTP_API_LEVEL).
+/// Like [`replace_access`], for the switch of the HTTP API.
 pub fn replace_http_api(switch: HttpApiSwitch) -> Bytes {
     request(Body::ReplaceHttpApi(switch))
 }
 
-/// Builds a command that replaces the leader zones. Requires
-/// [`LEADER_ZONE_LEVEL`](strata_raftstore::LEADER_ZONE_LEVEL).
+/// Builds a command that replaces the leader zones.
 pub(crate) fn set_leader_zones(zones: Vec<String>) -> Bytes {
     request(Body::SetLeaderZones(LeaderZones { zones }))
 }
 
-/// Builds a command that records a region whose range or peers changed.
-pub fn report_region(region: Region) -> Bytes {
-    request(Body::ReportRegion(ReportRegion {
+/// Builds the command with which version 0.1.0 recorded a region.
+#[cfg(test)]
+pub(crate) fn report_region(region: Region) -> Bytes {
+    request(Body::ReportRegion(strata_proto::stratapb::ReportRegion {
         region: Some(region),
     }))
 }
 
-/// Builds a command that records regions whose range or peers changed. Requires
-/// [`SPLIT_LEVEL`](strata_raftstore::SPLIT_LEVEL).
+/// Builds a command that records regions whose range or peers changed.
 pub fn report_regions(regions: Vec<Region>) -> Bytes {
     request(Body::ReportRegions(ReportRegions { regions }))
 }
 
-/// Builds a command that sets the API v1 mode, unless it is already set. Requires
-/// [`SPLIT_LEVEL`](strata_raftstore::SPLIT_LEVEL).
+/// Builds a command that sets the API v1 mode, unless it is already set.
 pub fn decide_v1_mode(requested: Version1Use) -> Bytes {
     request(Body::DecideVersion1(DecideVersion1 {
         wish: requested.into(),

@@ -63,7 +63,7 @@ pub(crate) fn extend(
 ) -> Result<(), SystemViewError> {
     let mut eras = read(view)?;
     if era.id != 0 && eras.last().is_none_or(|last| last.id != era.id) {
-        // An existing record is extended even for a leader that has not learned the level yet.
+        // Entries that earlier releases have written may lack `keeps_names`, and then begin no record.
         let naming = read_list(view, NAMING_ERAS_KEY)?
             .or_else(|| keeps_names.then(|| EraList { eras: eras.clone() }));
         if let Some(mut naming) = naming.filter(|list| list.eras.len() < NAMING_ERAS_MAX) {
@@ -79,8 +79,11 @@ pub(crate) fn extend(
 
 #[cfg(test)]
 mod tests {
+    use strata_proto::stratapb::ReserveTimestamps;
+    use strata_proto::stratapb::system_request::Body;
+
     use super::*;
-    use crate::command::reserve_timestamps;
+    use crate::command::request;
     use crate::machine::tests::Replica;
 
     #[test]
@@ -88,8 +91,14 @@ mod tests {
         let mut replica = Replica::new();
         let count = ERAS_MAX as u64 + 2;
         for id in 1..=count {
+            let reserve = ReserveTimestamps {
+                until_ms: 10 * id,
+                era_id: id,
+                keeps_names: id == 3,
+                reading: None,
+            };
             replica
-                .run(reserve_timestamps(10 * id, id, id == 3, None))
+                .run(request(Body::ReserveTimestamps(reserve)))
                 .unwrap();
             assert_eq!(replica.records.0.contains_key(NAMING_ERAS_KEY), id >= 3);
         }

@@ -22,14 +22,13 @@ const LIST_BYTES_MAX: usize = 64 << 10;
 /// Maximum length of a recorded key, so that a few long keys cannot fill the list.
 const KEY_BYTES_MAX: usize = 256;
 
-/// Builds a command that records an erasure. Requires
-/// [`ERASURE_LEVEL`](strata_raftstore::ERASURE_LEVEL).
+/// Builds a command that records an erasure.
 pub fn record_erasure(erasure: Erasure) -> Bytes {
     request(Body::RecordErasure(shortened(erasure)))
 }
 
 /// Builds a command that declares all erasures after `timestamp` recorded. Only the first such
-/// command has an effect. Requires [`ERASURE_LEVEL`](strata_raftstore::ERASURE_LEVEL).
+/// command has an effect.
 pub fn begin_erasures(timestamp: u64) -> Bytes {
     request(Body::BeginErasures(timestamp))
 }

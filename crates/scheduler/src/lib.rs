@@ -67,7 +67,7 @@ pub use clock_record::read_clock_record;
 pub use cluster_id::client_cluster_id;
 pub use command::{
     CommandError, Response, allocate_ids, decide_v1_mode, put_store, read_response, replace_access,
-    replace_http_api, report_region, report_regions, reserve_timestamps,
+    replace_http_api, report_regions, reserve_timestamps,
 };
 pub use directory::{RegionDirectory, ReportRefused, ReportVerdict};
 pub use eras::{era_at, list_eras};
@@ -84,7 +84,7 @@ pub use machine::SchedulerMachine;
 pub use oracle::{OracleError, TimestampOracle, TimestampRound, TimestampStep};
 pub use records::{FIRST_ID, SYSTEM_REGION_ID, SystemState, read_access, read_http_api};
 pub use reports::{Absence, Reports, StoreReport};
-pub use restore::{RESTORES_MAX, is_undo, overlap, undo_hash, update_restore, update_restores};
+pub use restore::{RESTORES_MAX, is_undo, overlap, undo_hash, update_restores};
 pub use schedule::{
     EndedOperator, Handicaps, MoveProgress, OperatorOutcome, Relapses, Settings, spread_leaders,
 };

@@ -113,20 +113,18 @@ impl TimestampRound {
         }
         let offset = wall_offset(now.wall_ms, now.monotonic);
         let has_jumped = |recorded| offset.abs_diff(recorded) > UNRECORDED_JUMP_MS_MAX;
-        self.recording =
-            (oracle.records_clock && oracle.recorded.is_none_or(has_jumped)).then_some(offset);
+        self.recording = oracle.recorded.is_none_or(has_jumped).then_some(offset);
         if self.recording.is_some() {
             // The reading may be recorded even if the call fails.
             oracle.recorded = None;
             let reading = oracle.reading(now);
             let until_ms = reading.physical_ms as u64 + oracle.window_ms;
-            let command =
-                reserve_timestamps(until_ms, oracle.era_id, oracle.keeps_names, Some(reading));
+            let command = reserve_timestamps(until_ms, oracle.era_id, Some(reading));
             return Ok(TimestampStep::Call(RequestBody::SystemWrite(command)));
         }
         Ok(match oracle.grant(count, now)? {
             Grant::Reserve { until_ms } => TimestampStep::Call(RequestBody::SystemWrite(
-                reserve_timestamps(until_ms, oracle.era_id, oracle.keeps_names, None),
+                reserve_timestamps(until_ms, oracle.era_id, None),
             )),
             Grant::Timestamp {
                 physical_ms,
@@ -171,11 +169,7 @@ impl TimestampRound {
 pub struct TimestampOracle {
     /// The era of the next reservation, or 0 to continue the last one.
     pub era_id: u64,
-    /// Whether the cluster level allows the record of the eras that name versions.
-    pub keeps_names: bool,
-    /// Whether the cluster level allows the record of clock readings.
-    pub records_clock: bool,
-    /// The offset of the last reading in that record, if it is of this term.
+    /// The offset of the last recorded clock reading, if it is of this term.
     recorded: Option<WallOffset>,
     term: u64,
     window_ms: u64,
@@ -202,8 +196,6 @@ impl TimestampOracle {
     pub fn new(term: u64, window_ms: u64, reserved_until_ms: u64, now: Duration) -> Self {
         TimestampOracle {
             era_id: 0,
-            keeps_names: false,
-            records_clock: false,
             recorded: None,
             term,
             window_ms: window_ms.max(1),
@@ -238,14 +230,8 @@ impl TimestampOracle {
     pub fn extension(&mut self, now: Now) -> Option<Bytes> {
         let clock_ms = self.clock_ms(now).max(self.physical_ms);
         let is_due = clock_ms + self.window_ms / 2 >= self.reserved_until_ms;
-        (is_due && std::mem::take(&mut self.is_in_use)).then(|| {
-            reserve_timestamps(
-                clock_ms + self.window_ms,
-                self.era_id,
-                self.keeps_names,
-                None,
-            )
-        })
+        (is_due && std::mem::take(&mut self.is_in_use))
+            .then(|| reserve_timestamps(clock_ms + self.window_ms, self.era_id, None))
     }
 
     /// Returns the clock reading that is used for the physical part. It is the wall clock time, or

@@ -5,21 +5,21 @@
 //! | `i` | the next ID to allocate, 8 bytes big-endian |
 //! | `t` | the timestamp high-water mark in Unix milliseconds, 8 bytes big-endian |
 //! | `v` | the API v1 mode, 8 bytes big-endian |
-//! | `g` | the GC state, since cluster level 4 |
-//! | `b` | the marker of an incomplete restore, since cluster level 5 |
-//! | `a` | the access policy, since cluster level 10 |
-//! | `e` | the record of erasures, since cluster level 11 |
-//! | `f` | the timestamp from which erasures are recorded, 8 bytes big-endian, since cluster level 11 |
-//! | `c` | the incomplete restores of separate ranges, since cluster level 12; only without `b` |
-//! | `h` | the record of eras, since cluster level 12 |
-//! | `z` | the leader zones, since cluster level 13 |
-//! | `w` | the switch for the HTTP API, since cluster level 14 |
-//! | `n` | the eras that name versions, since cluster level 14; until it exists, they are those of `h` |
-//! | `o` | the record of clock readings, since cluster level 15 |
+//! | `g` | the GC state |
+//! | `b` | the marker of an incomplete restore |
+//! | `a` | the access policy |
+//! | `e` | the record of erasures |
+//! | `f` | the timestamp from which erasures are recorded, 8 bytes big-endian |
+//! | `c` | the incomplete restores of separate ranges; only without `b` |
+//! | `h` | the record of eras |
+//! | `z` | the leader zones |
+//! | `w` | the switch for the HTTP API |
+//! | `n` | the eras that name versions; until it exists, they are those of `h` |
+//! | `o` | the record of clock readings |
 //! | `s` + store ID | `metapb.Store`; ignored once `m` exists |
-//! | `m` | the store list, since cluster level 3 |
+//! | `m` | the store list |
 //! | `r` + region ID | `metapb.Region` as reported; empty if the region no longer exists |
-//! | `k` + start key | `metapb.Region` with the range that starts there, since cluster level 2 |
+//! | `k` + start key | `metapb.Region` with the range that starts there |
 //!
 //! A region without a record is unchanged from the bootstrap layout. IDs in keys are 8 bytes,
 //! big-endian. The storage layer adds checksums.

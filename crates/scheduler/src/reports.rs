@@ -279,14 +279,11 @@ impl Reports {
         at: Duration,
     ) -> bool {
         let store = (report.leader).and_then(|leader| self.stores.get(&leader.store_id));
-        match store.filter(|store| store.condition.is_some_and(|is| is.regions_sleep)) {
-            Some(store) => {
-                now.saturating_sub(store.at) <= self.down_time
-                    && at >= store.restarted_at
-                    && !self.abandoned.contains(&region_id)
-            }
-            None => now.saturating_sub(at) <= self.down_time,
-        }
+        store.is_some_and(|store| {
+            now.saturating_sub(store.at) <= self.down_time
+                && at >= store.restarted_at
+                && !self.abandoned.contains(&region_id)
+        })
     }
 
     /// Returns the number of store restarts that this leader has seen.

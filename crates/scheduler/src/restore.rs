@@ -10,8 +10,8 @@ use prost::Message;
 use strata_keys::is_before;
 use strata_proto::stratapb::update_restore::Action;
 use strata_proto::stratapb::{
-    FeedRange, RestoreList, RestoreMarker, ScopedRestore, SystemResponse, UpdateRestore,
-    UpdateRestores, system_request::Body,
+    FeedRange, RestoreList, RestoreMarker, ScopedRestore, SystemResponse, UpdateRestores,
+    system_request::Body,
 };
 use strata_raftstore::{SystemView, SystemViewError, SystemWrites};
 
@@ -33,13 +33,7 @@ pub fn is_undo(restore: &ScopedRestore) -> bool {
     undo_hash(restore.command_hash) == restore.command_hash
 }
 
-/// Builds a command that updates the marker. Requires
-/// [`RESTORE_LEVEL`](strata_raftstore::RESTORE_LEVEL).
-pub fn update_restore(update: UpdateRestore) -> Bytes {
-    request(Body::UpdateRestore(update))
-}
-
-/// Like [`update_restore`]. Requires [`SCOPED_RESTORE_LEVEL`](strata_raftstore::SCOPED_RESTORE_LEVEL).
+/// Builds a command that updates the marker of a restore.
 pub fn update_restores(update: UpdateRestores) -> Bytes {
     request(Body::UpdateRestores(update))
 }

@@ -9,7 +9,7 @@
 //! store may also be *lost*, which means that it was silent for too long, or that another store has
 //! joined at its address.
 //!
-//! Below cluster level 3, each store has its own replicated record. At level 3, the store list is
+//! At first, each store has its own replicated record. Once all have one, the store list is
 //! created from these records and replaces them.
 //!
 //! Invariants
@@ -128,7 +128,7 @@ impl Stores {
         self.list.is_some() || self.proposed.is_some()
     }
 
-    /// Saves a store's individual record. Such records are replicated only below cluster level 3.
+    /// Saves a store's individual record. Such records are replicated only until the first store list.
     pub(crate) fn put(&mut self, store: Store) {
         assert!(
             !self.has_list(),

@@ -5,11 +5,9 @@ use std::fmt;
 use bytes::Bytes;
 use strata_proto::metapb::{Region, Store};
 use strata_proto::stratapb::{StoreList, Version1Use};
-use strata_raftstore::SPLIT_LEVEL;
 
 use crate::command::{
-    allocate_ids, decide_v1_mode, put_store, replace_stores, report_region, report_regions,
-    set_leader_zones,
+    allocate_ids, decide_v1_mode, put_store, replace_stores, report_regions, set_leader_zones,
 };
 
 /// A change to be replicated.
@@ -31,14 +29,11 @@ pub enum Update {
 }
 
 impl Update {
-    /// Builds the command that replicates this update at the cluster level `in_use`.
+    /// Builds the command that replicates this update.
     #[must_use]
-    pub fn command(&self, in_use: u64) -> Bytes {
+    pub fn command(&self) -> Bytes {
         match self {
-            Update::Regions(regions) => match &regions[..] {
-                [region] if in_use < SPLIT_LEVEL => report_region(region.clone()),
-                _ => report_regions(regions.clone()),
-            },
+            Update::Regions(regions) => report_regions(regions.clone()),
             Update::Store(store) => put_store((**store).clone()),
             Update::V1Mode(requested) => decide_v1_mode(*requested),
             Update::LeaderZones(zones) => set_leader_zones(zones.clone()),

@@ -73,7 +73,7 @@ pub use clients::steady::SteadyLoad;
 pub use clients::workload::{Mix, Workload};
 pub use cluster::Cluster;
 pub use cluster::counters::Counters;
-pub use cluster::options::ClusterOptions;
+pub use cluster::options::{ClusterOptions, NEWEST_LEVEL};
 pub use cluster::store::SimStore;
 pub use cluster::system::SystemMachine;
 pub use cluster::tap::{Tap, Tapped};

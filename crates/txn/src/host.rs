@@ -108,17 +108,6 @@ pub trait ClusterView: Send + Sync {
     /// Returns this store's copy of the access policy.
     fn policy(&self) -> Arc<AccessPolicy>;
 
-    /// Returns the current cluster level.
-    fn level(&self) -> u64;
-
-    /// Returns the highest level that other stores may already use. While the level rises, it is
-    /// above [`ClusterView::level`].
-    fn followed_level(&self) -> u64;
-
-    /// Returns the ID of a store whose release is too old to support transactions, or `None` if no
-    /// such store is found.
-    fn outdated_store(&self, deadline: Duration) -> BoxFuture<'_, Option<u64>>;
-
     /// Returns the API v1 mode, as far as this store knows.
     fn v1_use(&self) -> Version1Use;
 

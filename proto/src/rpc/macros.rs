@@ -21,13 +21,13 @@ macro_rules! is_stream {
 macro_rules! rpcs {
     ($($module:ident $service:literal with $($package:ident),+ {$(
         $method:ident($request:tt) -> $response:tt:
-            $callers:ident, $cost:ident, $timeout:ident, $level:ident $(($number:literal))?
+            $callers:ident, $cost:ident, $timeout:ident
             $(=> $call:ident)?;
     )+})+) => {
         $(
             #[doc = concat!("The RPCs of `", $service, "`.")]
             pub mod $module {
-                use super::{Callers, Cost, Level, Method, Rpc, Timeout};
+                use super::{Callers, Cost, Method, Rpc, Timeout};
                 $(use crate::$package::*;)+
 
                 $(
@@ -44,7 +44,6 @@ macro_rules! rpcs {
                             callers: Callers::$callers,
                             cost: Cost::$cost,
                             timeout: Timeout::$timeout,
-                            level: Level::$level $(($number))?,
                         };
                     }
                 )+

@@ -29,8 +29,6 @@ pub struct Rpc {
     pub cost: Cost,
     /// How long a node works on the call.
     pub timeout: Timeout,
-    /// The cluster level of the call.
-    pub level: Level,
 }
 
 /// A row of the table, with its messages.
@@ -106,18 +104,6 @@ pub enum Timeout {
     Split,
     /// The call never waits, or is a stream that limits each step itself.
     Unused,
-}
-
-/// The cluster level that a call's feature waits for. The code that executes the call enforces it.
-/// For a call of the control plane, the row selects the error if the receiving node is too old.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Level {
-    /// The call waits for no level.
-    Any,
-    /// The error is `UNIMPLEMENTED`, so that callers can fall back to another call.
-    Since(u64),
-    /// The error is `INVALID_ARGUMENT`, so that callers do not try other nodes.
-    Needs(u64),
 }
 
 #[cfg(test)]

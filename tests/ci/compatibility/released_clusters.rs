@@ -3,10 +3,14 @@
 //! A single node never sends its old entries to another, and needs no agreement on a cluster level.
 //! Here, two nodes must replay their logs, and bring the third up to date.
 
+use prost::Message;
 use strata_client::txn::ApiVersion;
 use strata_client::{Scan, TxnClient};
+use strata_proto::stratapb::StoreReply;
 use strata_tests::steps::upgrade::wait_for_highest_level;
 use strata_tests::{Cluster, ClusterOptions, eventually};
+use tokio::io::AsyncWriteExt;
+use tokio::net::TcpListener;
 
 use super::released_data::{run, shown, unpack};
 
@@ -47,11 +51,16 @@ async fn assert_data(cluster: &Cluster, has_transactions: bool) {
     }
 }
 
-async fn assert_recovers_and_grows(commit: &str, has_transactions: bool) {
-    // The nodes get new addresses, which their command lines name.
-    let mut cluster = Cluster::prepare(ClusterOptions::default());
+/// The nodes get new addresses, which their command lines name.
+fn prepare(commit: &str) -> Cluster {
+    let cluster = Cluster::prepare(ClusterOptions::default());
     let directory = cluster.spec(1).dir.parent().unwrap();
     unpack(&format!("fixtures/{commit}-cluster.tar.gz"), directory);
+    cluster
+}
+
+async fn assert_recovers_and_grows(commit: &str, has_transactions: bool) {
+    let mut cluster = prepare(commit);
     cluster.start_all();
     cluster.wait_ready().await;
     wait_for_highest_level(&cluster).await;
@@ -106,4 +115,42 @@ async fn killed_cluster_of_version_0_7_0_recovers_and_grows() {
 #[tokio::test(flavor = "multi_thread")]
 async fn killed_cluster_of_version_0_8_0_recovers_and_grows() {
     assert_recovers_and_grows("0c8ece24", true).await;
+}
+
+/// Accepts every handshake as store 2 of version 0.2.0.
+async fn respond_as_older_member(listener: TcpListener) {
+    let reply = StoreReply {
+        store_id: 2,
+        level: 2,
+        ..StoreReply::default()
+    }
+    .encode_to_vec();
+    while let Ok((mut socket, _)) = listener.accept().await {
+        let _ = socket.write_u32_le(reply.len() as u32).await;
+        let _ = socket.write_all(&reply).await;
+        tokio::spawn(async move { tokio::io::copy(&mut socket, &mut tokio::io::sink()).await });
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn node_keeps_its_format_and_exits_beside_a_member_of_an_older_release() {
+    let mut cluster = prepare("a383571");
+    let file = cluster.spec(1).dir.join("FORMAT");
+    let format = || std::fs::read_to_string(&file).unwrap();
+    let before = format();
+    let listener = TcpListener::bind(cluster.address(2)).await.unwrap();
+    let older = tokio::spawn(respond_as_older_member(listener));
+    cluster.start_node(1);
+    assert_eq!(cluster.ended(1).await.code(), Some(3));
+    let output = cluster.output(1);
+    assert!(output.contains("runs a release before 0.8.0"), "{output}");
+    assert_eq!(format(), before);
+
+    // The advice works, even if one node stays down.
+    older.abort();
+    older.await.unwrap_err();
+    [1, 2].into_iter().for_each(|id| cluster.start_node(id));
+    cluster.wait_ready().await;
+    assert_data(&cluster, false).await;
+    assert_ne!(format(), before);
 }

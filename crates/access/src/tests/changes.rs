@@ -194,3 +194,20 @@ fn delayed_change_does_not_bring_a_deleted_keyspace_back() {
         assert_refused(&policy, delayed, "has changed meanwhile");
     }
 }
+
+#[test]
+fn enabling_or_disabling_access_control_keeps_the_rule_for_common_names() {
+    // Version 0.4.0 has recorded no rule, and used the first name if access control was enabled.
+    for was_enabled in [false, true] {
+        let mut policy = AccessPolicy {
+            enabled: was_enabled,
+            ..AccessPolicy::default()
+        };
+        for enabled in [!was_enabled, was_enabled] {
+            policy = apply(&policy, &Change::Enable(enabled), 0)
+                .unwrap()
+                .unwrap();
+            assert_eq!(uses_last_name(&policy), !was_enabled);
+        }
+    }
+}

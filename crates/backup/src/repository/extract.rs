@@ -76,7 +76,7 @@ impl Repository {
     /// # Errors
     /// The target has selected keys and no restore to resume, or it or the repository is unreachable.
     pub async fn check_target(&self, client: &RawClient, selection: &Selection) -> Result<()> {
-        let cluster = Cluster::new(client).await?;
+        let cluster = Cluster::new(client);
 
         let mut header = self.view().await?.head.manifest.identity;
         // Only a replay yields the archive's keyspaces, but the target's must have the same IDs.
@@ -105,7 +105,7 @@ impl Repository {
         at: Option<Moment>,
         options: &ExtractOptions<'_>,
     ) -> Result<Extracted> {
-        let (cluster, view) = (Cluster::new(client).await?, self.view().await?);
+        let (cluster, view) = (Cluster::new(client), self.view().await?);
         let hash = command_hash(
             view.head.manifest.identity.id,
             options.selection,

@@ -6,11 +6,10 @@ use strata_access::find_keyspace;
 use strata_proto::stratapb::change_access_request::Change;
 use strata_proto::stratapb::change_keyspace_request::Action;
 use strata_proto::stratapb::{ArchiveHeader, ChangeKeyspaceRequest, ChangeQuota, UsageScope};
-use strata_raftstore::ACCESS_LEVEL;
 
 use super::plan;
 use crate::cluster::Cluster;
-use crate::{Error, Progress, Result, keyspace_name};
+use crate::{Progress, Result, keyspace_name};
 
 /// What a restore has added to the access policy.
 #[derive(Clone, Copy, Debug, Default)]
@@ -72,7 +71,6 @@ pub(super) async fn add_users(
     if header.users.is_empty() && header.quotas.is_empty() {
         return Ok(added);
     }
-    cluster.await_level(ACCESS_LEVEL, Error::OldTarget).await?;
     let (admin, mut unconfirmed) = (cluster.raw.admin(), BTreeMap::new());
     for change in plan::users(header, cluster.policy().await?)? {
         match change {

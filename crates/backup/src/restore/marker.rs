@@ -1,16 +1,11 @@
 //! Records, advances and removes restore markers. A marker is a record in the target cluster that
 //! shows that a restore is incomplete. One run of the restore command owns it at a time.
-//!
-//! Below cluster level 12, there is only one marker, which blocks all keys and records no time.
 
 use std::time::Duration;
 
 use strata_client::{RawClient, Timestamp};
 use strata_proto::stratapb::update_restore::Action;
-use strata_proto::stratapb::{
-    ArchiveHeader, RestoreMarker, ScopedRestore, UpdateRestore, UpdateRestores,
-};
-use strata_raftstore::SCOPED_RESTORE_LEVEL;
+use strata_proto::stratapb::{ArchiveHeader, RestoreMarker, ScopedRestore, UpdateRestores};
 use strata_scheduler::{RESTORES_MAX, is_undo, overlap};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -37,39 +32,17 @@ const BLOCKS_MAX: u64 = 1 << 32;
 /// hash would keep another version from recognizing the same command, and so from resuming it.
 const COPY_OWNER: u64 = u32::from_be_bytes(*b"copy") as u64;
 
-/// The markers of one cluster.
-struct Markers {
-    client: RawClient,
-    is_scoped: bool,
-}
-
-impl Markers {
-    async fn of(cluster: &Cluster) -> Result<Self> {
-        let level = cluster.raw.admin().status().await?.level;
-        Ok(Markers {
-            client: cluster.raw.clone(),
-            is_scoped: level >= SCOPED_RESTORE_LEVEL,
-        })
-    }
-
-    async fn update(&self, action: Action, restore: ScopedRestore) -> Result<Vec<ScopedRestore>> {
-        let (admin, action) = (self.client.admin(), action.into());
-        if self.is_scoped {
-            return Ok(admin
-                .update_restores(UpdateRestores {
-                    action,
-                    restore: Some(restore),
-                })
-                .await?);
-        }
-        let only = admin
-            .update_restore(UpdateRestore {
-                action,
-                marker: restore.marker,
-            })
-            .await?;
-        Ok(Vec::from_iter(only.map(unscoped)))
-    }
+/// Reads or updates a marker, and returns all incomplete restores.
+async fn update(
+    client: &RawClient,
+    action: Action,
+    restore: ScopedRestore,
+) -> Result<Vec<ScopedRestore>> {
+    let update = UpdateRestores {
+        action: action.into(),
+        restore: Some(restore),
+    };
+    Ok(client.admin().update_restores(update).await?)
 }
 
 fn unscoped(marker: RestoreMarker) -> ScopedRestore {
@@ -104,10 +77,7 @@ pub(crate) fn is_copy(restore: &ScopedRestore) -> bool {
 }
 
 async fn recorded_restores(cluster: &Cluster) -> Result<Vec<ScopedRestore>> {
-    Markers::of(cluster)
-        .await?
-        .update(Action::Read, ScopedRestore::default())
-        .await
+    update(&cluster.raw, Action::Read, ScopedRestore::default()).await
 }
 
 /// Returns the incomplete restores. Those whose keyspace has been deleted are omitted, because
@@ -131,7 +101,7 @@ async fn remove_deleted(
         match keyspace_of(&restore) {
             Some(id) if deleted_ids(&cluster.policy().await?).contains(&id) => {
                 if unwanted(&restore) {
-                    Marker::of(cluster, &restore).await?.end(None).await?;
+                    Marker::of(cluster, &restore).end(None).await?;
                 }
             }
             _ => restores.push(restore),
@@ -191,7 +161,7 @@ pub(super) async fn find(
 }
 
 pub(super) struct Marker {
-    markers: Markers,
+    client: RawClient,
     /// The marker as it was when this run recorded it or took it over.
     record: RestoreMarker,
 }
@@ -199,11 +169,11 @@ pub(super) struct Marker {
 impl Marker {
     /// Creates a handle for another command's marker, with which this process can update or remove
     /// it as if it were the owner.
-    async fn of(cluster: &Cluster, restore: &ScopedRestore) -> Result<Self> {
-        Ok(Marker {
-            markers: Markers::of(cluster).await?,
+    fn of(cluster: &Cluster, restore: &ScopedRestore) -> Self {
+        Marker {
+            client: cluster.raw.clone(),
             record: restore.marker.unwrap_or_default(),
-        })
+        }
     }
 
     /// Records the marker, or takes it over from an earlier run, whose `blocks_done` then stays.
@@ -213,8 +183,8 @@ impl Marker {
         options: &RestoreOptions,
         blocks_done: u64,
     ) -> Result<Self> {
-        let (markers, ranges, owner) = (
-            Markers::of(cluster).await?,
+        let (client, ranges, owner) = (
+            cluster.raw.clone(),
             Scope::of(part).ranges(),
             match options.new_name {
                 Some(_) => COPY_OWNER << 32 | options.run_id >> 32,
@@ -231,8 +201,7 @@ impl Marker {
             timestamp: options.command_hash.map_or(0, |_| part.timestamp),
             command_hash: options.command_hash.unwrap_or(0),
         };
-        match markers
-            .update(Action::Begin, wanted)
+        match update(&client, Action::Begin, wanted)
             .await?
             .iter()
             .find(|known| overlap(&known.ranges, &ranges))
@@ -241,7 +210,7 @@ impl Marker {
             Some(&ScopedRestore {
                 marker: Some(record),
                 ..
-            }) if record.owner == owner => Ok(Marker { markers, record }),
+            }) if record.owner == owner => Ok(Marker { client, record }),
             Some(_) => Err(Error::Superseded),
             None => Err(Error::Conflict(format!(
                 "{RESTORES_MAX} restores are incomplete: finish one, or run `strata backup abandon`"
@@ -262,8 +231,7 @@ impl Marker {
 
     async fn set_hold(&self, timestamp: u64, ttl: Duration) -> Result<()> {
         let service = format!("undo-{:016x}", self.record.archive_id);
-        self.markers
-            .client
+        self.client
             .scheduler()
             .hold_timestamp(&service, Timestamp::from_version(timestamp), ttl)
             .await?;
@@ -272,16 +240,15 @@ impl Marker {
 
     /// Returns the marker's owner after an update.
     async fn update(&self, action: Action, blocks_done: u64) -> Result<Option<u64>> {
-        let all = self
-            .markers
-            .update(
-                action,
-                unscoped(RestoreMarker {
-                    blocks_done,
-                    ..self.record
-                }),
-            )
-            .await?;
+        let all = update(
+            &self.client,
+            action,
+            unscoped(RestoreMarker {
+                blocks_done,
+                ..self.record
+            }),
+        )
+        .await?;
         let mut markers = all.iter().filter_map(|known| known.marker);
         Ok(markers
             .find(|known| known.archive_id == self.record.archive_id)
@@ -328,7 +295,7 @@ pub struct Abandoned {
 /// # Errors
 /// The cluster does not respond, the restore was resumed meanwhile, or there are several.
 pub async fn abandon(client: &RawClient, id: Option<u64>) -> Result<Option<Abandoned>> {
-    let cluster = Cluster::new(client).await?;
+    let cluster = Cluster::new(client);
     let mut restores = recorded_restores(&cluster).await?;
     restores.retain(|known| id.is_none_or(|id| id == id_of(known)));
     let describe = |known: &ScopedRestore| {
@@ -342,7 +309,7 @@ pub async fn abandon(client: &RawClient, id: Option<u64>) -> Result<Option<Aband
     match &restores[..] {
         [] => Ok(None),
         [only] => {
-            let marker = Marker::of(&cluster, only).await?;
+            let marker = Marker::of(&cluster, only);
             let abandoned = Abandoned {
                 id: id_of(only),
                 timestamp: Some(only.timestamp).filter(|ts| *ts != 0),

@@ -39,7 +39,6 @@ use std::time::{Duration, Instant};
 use strata_access::find_keyspace;
 use strata_client::{RawClient, Timestamp};
 use strata_proto::stratapb::{ArchiveHeader, Version1Use};
-use strata_raftstore::ACCESS_LEVEL;
 
 use crate::archive::Summary;
 use crate::cluster::Cluster;
@@ -123,7 +122,7 @@ pub async fn restore(
     if header.salvaged && !options.allow_salvaged {
         return Err(Error::Salvaged);
     }
-    let cluster = Cluster::new(client).await?;
+    let cluster = Cluster::new(client);
     let mut part = Part::new(header);
     if let Some(name) = &options.new_name {
         // Each target needs its own marker. The upper half still identifies the archive.
@@ -191,7 +190,7 @@ pub async fn restore_users(
     if header.salvaged && !allow_salvaged {
         return Err(Error::Salvaged);
     }
-    access::add_users(&Cluster::new(client).await?, header, progress).await
+    access::add_users(&Cluster::new(client), header, progress).await
 }
 
 async fn complete(
@@ -251,10 +250,6 @@ async fn check(
     id: u64,
     with_users: bool,
 ) -> Result<(bool, Keyspaces)> {
-    let has_keyspaces = !header.keyspaces.is_empty() || !header.deleted_keyspaces.is_empty();
-    if has_keyspaces || (with_users && !header.users.is_empty()) {
-        cluster.await_level(ACCESS_LEVEL, Error::OldTarget).await?;
-    }
     let mut policy = cluster.policy().await?;
     let mut scope = Scope::of(header);
     // A keyspace can be created only if its ID holds no data at all. So if the restore must create

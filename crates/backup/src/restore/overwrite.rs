@@ -16,7 +16,6 @@ use bytes::Bytes;
 use strata_client::{RawClient, Timestamp};
 use strata_proto::keyspacepb::{KeyspaceMeta, KeyspaceState};
 use strata_proto::stratapb::{ArchiveHeader, StoredPair, Version1Use};
-use strata_raftstore::{ACCESS_LEVEL, ERASURE_LEVEL};
 use strata_scheduler::overlap;
 
 use super::diff::{self, Change, Differences, Mode, rewound};
@@ -111,7 +110,7 @@ pub(super) async fn overwrite_from(
         return Err(Error::Salvaged);
     }
     let id = marker::id(reader.header(), &part, true);
-    let (cluster, progress) = (Cluster::new(client).await?, &*options.progress);
+    let (cluster, progress) = (Cluster::new(client), &*options.progress);
     if part.cluster_id != client.scheduler().cluster_id() && !options.allow_other_cluster {
         let error = Error::OtherCluster(part.cluster_id);
         if !is_dry_run {
@@ -129,11 +128,7 @@ pub(super) async fn overwrite_from(
     let (summary, keyspace_ids) = verify(reader, part.clone(), options).await?;
     let (keyspaces, has_disabled) = check(&cluster, &part, &keyspace_ids, options).await?;
     // Reading the erasures also begins their record, which must precede the undo timestamp.
-    let has_history = client.admin().status().await?.level >= ERASURE_LEVEL
-        && client.admin().erasures(u64::MAX).await?.recorded_since > 0;
-    if !has_history {
-        progress.warn(&format!("{NO_UNDO}: {}", Error::NoHistory));
-    }
+    cluster.erasures(u64::MAX).await?;
     let mut done = Overwritten {
         summary,
         part: part.clone(),
@@ -215,7 +210,7 @@ pub(super) async fn overwrite_from(
             marker.hold(part.timestamp).await?;
         }
         access::change_keyspaces(&cluster, &keyspaces.before, progress).await?;
-        let had_undo = has_history && can_undo(&cluster, &part, undo_timestamp, progress).await?;
+        let had_undo = can_undo(&cluster, &part, undo_timestamp, progress).await?;
         // Tell the user at which timestamp the overwritten keys can still be read. An undo prints
         // that timestamp with its result, so a person would read it twice.
         if had_undo {
@@ -318,9 +313,6 @@ async fn check(
     ids_with_data: &BTreeSet<u32>,
     options: &RestoreOptions,
 ) -> Result<(Keyspaces, bool)> {
-    if !part.keyspaces.is_empty() || (options.users && !part.users.is_empty()) {
-        cluster.await_level(ACCESS_LEVEL, Error::OldTarget).await?;
-    }
     let mut policy = cluster.policy().await?;
     let mut absent = ArchiveHeader {
         keyspaces: part.keyspaces.clone(),

@@ -9,7 +9,6 @@ use strata_access::{named_scope, scope_name};
 use strata_keys::range_contains;
 use strata_proto::QUOTA_EXCEEDED;
 use strata_proto::stratapb::{ArchiveHeader, Quota, StoredPair, UsageScope};
-use strata_raftstore::SCOPED_RESTORE_LEVEL;
 use strata_storage::StoredSize;
 
 use super::Change;
@@ -99,9 +98,6 @@ impl QuotaUsage {
             )))
         };
         if is_exceeded {
-            if cluster.raw.admin().status().await?.level < SCOPED_RESTORE_LEVEL {
-                return refusal("which stops a restore until all nodes are upgraded");
-            }
             self.add_other_keys(cluster, Scope::of(part)).await?;
         }
         let bytes = self.size.borrow().total();

@@ -51,7 +51,7 @@ pub async fn undo(
         progress,
     } = options;
     let (cluster, hash) = (
-        Cluster::new(client).await?,
+        Cluster::new(client),
         undo_hash(command_hash(0, &selection, Some(to.literal()))),
     );
     let mut restores = incomplete_restores(&cluster).await?.into_iter();

@@ -6,24 +6,10 @@ use super::{Admin, Client};
 use crate::error::Result;
 
 impl Admin {
-    /// Reads or updates the marker that flags a restore as incomplete, and returns the current
-    /// marker.
+    /// Reads or updates the marker that flags a restore as incomplete, and returns all incomplete restores.
     ///
     /// # Errors
-    /// [`Error::Refused`](crate::Error::Refused) if the node runs an older version, and
     /// [`Error::Exhausted`](crate::Error::Exhausted) if no node responds in time.
-    pub async fn update_restore(
-        &self,
-        update: stratapb::UpdateRestore,
-    ) -> Result<Option<stratapb::RestoreMarker>> {
-        Ok(self.call_any_node(update, Client::restore).await?.marker)
-    }
-
-    /// Like [`Self::update_restore`], for restores of separate ranges, and returns all incomplete
-    /// ones. This needs cluster level 12.
-    ///
-    /// # Errors
-    /// Same as [`Self::update_restore`].
     pub async fn update_restores(
         &self,
         update: stratapb::UpdateRestores,
@@ -34,7 +20,7 @@ impl Admin {
     /// Returns the last report of each continuous backup.
     ///
     /// # Errors
-    /// Same as [`Self::update_restore`].
+    /// Same as [`Self::update_restores`].
     pub async fn backups(&self) -> Result<Vec<stratapb::BackupLag>> {
         let request = stratapb::BackupsRequest {};
         Ok(self.call_any_node(request, Client::backups).await?.backups)
@@ -44,7 +30,7 @@ impl Admin {
     /// backup is further behind than `max_lag_ms`, until [`Self::forget_backup`].
     ///
     /// # Errors
-    /// Same as [`Self::update_restore`].
+    /// Same as [`Self::update_restores`].
     pub async fn report_backup(&self, mut report: stratapb::BackupReport) -> Result<()> {
         report.max_lag_ms = report.max_lag_ms.max(1);
         self.send_backup_report(report).await.map(drop)
@@ -54,7 +40,7 @@ impl Admin {
     /// the ID, if it is known.
     ///
     /// # Errors
-    /// Same as [`Self::update_restore`].
+    /// Same as [`Self::update_restores`].
     pub async fn forget_backup(&self, repository_id: u64, location: &str) -> Result<Option<u64>> {
         let removal = stratapb::BackupReport {
             repository_id,

@@ -23,7 +23,7 @@ use bytes::Bytes;
 use course::{Course, Met, Sessions, Step};
 use std::sync::Arc;
 use std::time::Duration;
-use strata_proto::refusal::{CANNOT_ADD, NEEDS_LEVEL};
+use strata_proto::refusal::CANNOT_ADD;
 use strata_proto::stratapb::{
     AddCommand, AddStatus, AppendCommand, CompareAndSwapCommand, DataCommand, ExecuteRequest,
     ExecuteResponse, Mutation, OpenSessionRequest, SessionAnswer, SessionOperation, WriteCommand,
@@ -109,8 +109,7 @@ impl Clerk {
     /// `ttl` seconds, or never if `ttl` is 0. An existing key keeps its expiry time.
     ///
     /// # Errors
-    /// Same as [`Self::put`], plus [`Error::Refused`] if the value or the sum is not an `i64`, or if
-    /// a node runs version 0.7.0 or earlier.
+    /// Same as [`Self::put`], plus [`Error::Refused`] if the value or the sum is not an `i64`.
     pub async fn add(&mut self, key: &[u8], amount: i64, ttl: u64) -> Result<i64> {
         let body = Body::Add(AddCommand {
             space: self.client.keys.space().into(),
@@ -118,27 +117,14 @@ impl Clerk {
             amount,
             ttl_seconds: ttl,
         });
-        let message = match self
-            .execute(key, body)
-            .await
-            .map(|response| response.outcome)
-        {
-            Ok(outcome @ Some(session_answer::Outcome::Add(result))) => {
-                match AddStatus::try_from(result.status).map_err(|_| unexpected(&outcome))? {
-                    AddStatus::Added => return Ok(result.sum),
-                    AddStatus::NotAnInteger => {
-                        CANNOT_ADD.then("the value is not a decimal 64-bit integer")
-                    }
-                    AddStatus::Overflow => {
-                        CANNOT_ADD.then("the sum would overflow a 64-bit integer")
-                    }
-                }
-            }
-            Ok(other) => return Err(unexpected(&other)),
-            Err(Error::Refused { message }) if is_unknown_command(&message) => {
-                NEEDS_LEVEL.about("a counter", "16: upgrade all nodes")
-            }
-            Err(error) => return Err(error),
+        let outcome = self.execute(key, body).await?.outcome;
+        let Some(session_answer::Outcome::Add(result)) = outcome else {
+            return Err(unexpected(&outcome));
+        };
+        let message = match AddStatus::try_from(result.status).map_err(|_| unexpected(&outcome))? {
+            AddStatus::Added => return Ok(result.sum),
+            AddStatus::NotAnInteger => CANNOT_ADD.then("the value is not a decimal 64-bit integer"),
+            AddStatus::Overflow => CANNOT_ADD.then("the sum would overflow a 64-bit integer"),
         };
         Err(Error::Refused { message })
     }
@@ -355,13 +341,6 @@ fn executed(response: SessionAnswer) -> Result<()> {
         }),
         other => Err(unexpected(&other)),
     }
-}
-
-/// Returns whether a refusal means that the node is too old for the command. Such a node cannot
-/// decode the command, and sees an empty request. With access control, it takes that for an
-/// internal request, and refuses it for lack of the role `node`.
-fn is_unknown_command(refusal: &str) -> bool {
-    refusal == "the request contains no command" || refusal.ends_with("does not have the role node")
 }
 
 fn unexpected(outcome: &Option<session_answer::Outcome>) -> Error {

@@ -285,7 +285,7 @@ impl Backend for Grpc {
         after_number: u64,
         timeout: Duration,
     ) -> BoxFuture<'_, Result<ErasureList, Failure>> {
-        let call = self.admin.erasures_if_supported(after_number);
+        let call = self.admin.erasures(after_number);
         Box::pin(self.within(timeout, "list of erasures", call))
     }
 

@@ -106,7 +106,7 @@ impl TxnClient {
     /// A response covers all timestamps that the scheduler has reserved, so most calls send nothing.
     ///
     /// # Errors
-    /// Same as [`Self::timestamp`]. Below cluster level 14, the call may be refused.
+    /// Same as [`Self::timestamp`].
     pub async fn history(&self, through: Timestamp) -> TxnResult<History> {
         match self.history_cache().get() {
             Some(history) if history.covers(through) => Ok(history),

@@ -146,7 +146,7 @@ impl Moment {
     }
 }
 
-/// Returns the recorded readings, and one of the present. Versions before 0.7.0 return none.
+/// Returns the recorded readings, and one of the present.
 ///
 /// # Errors
 /// The cluster does not respond.
@@ -155,11 +155,10 @@ pub async fn clock_readings(client: &TxnClient) -> TxnResult<Vec<ClockReading>> 
         last: None,
         wants_clock: true,
     };
-    match client.eras(request, &mut Attempts::new(client)).await {
-        // Versions before 0.6.0 lack the call. Any other refusal also stops the read that follows.
-        Err(TxnError::Refused(_)) => Ok(Vec::new()),
-        response => Ok(response?.clock),
-    }
+    Ok(client
+        .eras(request, &mut Attempts::new(client))
+        .await?
+        .clock)
 }
 
 /// Converts a date. At the last reading, the cluster's clock was `ahead_ms` ahead of the user's.

@@ -136,7 +136,7 @@ impl Pages<'_> {
     /// Like [`Self::next`], with commit timestamps.
     ///
     /// # Errors
-    /// Same as [`Snapshot::scan`]. Below cluster level 14, the call may be refused.
+    /// Same as [`Snapshot::scan`].
     pub async fn next_items(&mut self) -> TxnResult<Option<Vec<Item>>> {
         let api = self.snapshot.client.api;
         let page = self.next_pairs(true).await?;

@@ -21,7 +21,6 @@ const _: fn(Admin, AccessChange) = |admin, access| {
         let _ = admin.access(true).await;
         let _ = admin.set_http_api(true).await;
         let _ = admin.change_keyspace(Default::default()).await;
-        let _ = admin.update_restore(Default::default()).await;
         let _ = admin.update_restores(Default::default()).await;
         let _ = admin.backups().await;
         let _ = admin.report_backup(Default::default()).await;

@@ -6,12 +6,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use strata_proto::metapb::{Peer, Region};
-use strata_proto::pdpb::{GetAllStoresRequest, GetRegionRequest};
+use strata_proto::pdpb::GetRegionRequest;
 use strata_proto::stratapb::{
     AccessPolicy, CoordinateRequest, CoordinateResponse, Version1Use, coordinate_request,
 };
-use strata_raftstore::{Containment, LocalRegions, TRANSACTION_LEVEL};
-use strata_scheduler::level_of;
+use strata_raftstore::{Containment, LocalRegions};
 use strata_txn::{ClusterView, LedRegions};
 
 use super::Control;
@@ -75,29 +74,6 @@ impl ClusterView for Control {
         self.cluster().access()
     }
 
-    fn level(&self) -> u64 {
-        self.cluster().level_in_use().get()
-    }
-
-    fn followed_level(&self) -> u64 {
-        self.cluster().decisions().level
-    }
-
-    fn outdated_store(&self, deadline: Duration) -> BoxFuture<'_, Option<u64>> {
-        Box::pin(async move {
-            let call = calls::GetAllStores(GetAllStoresRequest {
-                exclude_tombstone_stores: true,
-                ..GetAllStoresRequest::default()
-            });
-            let found = self.locator.call(call, self.lookup_deadline(deadline));
-            let stores = found.await.ok()?.stores;
-            // Skip stores that have not reported yet. Their version is empty.
-            let mut reported = stores.iter().filter(|store| !store.version.is_empty());
-            let outdated = reported.find(|store| level_of(store) < TRANSACTION_LEVEL);
-            outdated.map(|store| store.id)
-        })
-    }
-
     fn v1_use(&self) -> Version1Use {
         self.cluster().decisions().v1()
     }
@@ -112,7 +88,7 @@ impl ClusterView for Control {
             if turn.is_some() && self.v1_use() == Version1Use::Undecided {
                 // The caller reads the outcome from `v1_use`.
                 let _ =
-                    store::decide_api_v1(&self.locator, Version1Use::Transactional, deadline).await;
+                    store::set_api_v1(&self.locator, Version1Use::Transactional, deadline).await;
             }
         })
     }

@@ -16,12 +16,12 @@ use strata_proto::stratapb::LaggingReplica;
 use strata_proto::stratapb::link_quality::Problem;
 
 use super::verdict::reverted_reason;
-use super::{Condition, HANGING_SYNC, Link, SLOW_SYNC, State, Store, fallback};
+use super::{Condition, HANGING_SYNC, Link, SLOW_SYNC, State, Store};
 use crate::membership::Refusal;
 
-/// During an upgrade, stores learn at different times that the cluster level allows pulses, and
-/// those that learn it last would look silent. For this long after this store's first pulse, a
-/// connected store that has never sent one therefore counts as up.
+/// The stores of a new cluster begin to send pulses at different times, and the last would look
+/// silent. For this long after this store's first pulse, a connected store that has never sent one
+/// therefore counts as up.
 const FIRST_PULSE_TIME: Duration = Duration::from_secs(10);
 
 impl Store {
@@ -133,9 +133,16 @@ impl State {
                 || store.link != Link::Open
                 || pulses.has_run_for(now, FIRST_PULSE_TIME));
         match pulses.connectivity().filter(|_| is_informed) {
+            // A process that has just started has received no pulses, and a reverted store exchanges
+            // none. The state of the stream then decides.
             None => {
-                let condition =
-                    fallback::judge_link(&store.link, self.is_reverted || !self.is_admitted);
+                let condition = match store.link {
+                    Link::Untried => Condition::Unknown,
+                    Link::Open => Condition::Up,
+                    // Healthy stores may reject such a store, which shows only that they are running.
+                    Link::Rejected(_) if self.is_reverted || !self.is_admitted => Condition::Up,
+                    Link::Rejected(_) | Link::Refused(_) | Link::Broken(_) => Condition::Silent,
+                };
                 (condition, condition == Condition::Up)
             }
             Some(links) if !links.silent.contains(&id) => (Condition::Up, is_heard),

@@ -13,11 +13,10 @@
 //!    evidence.
 //!
 //! Leader transfers, repairs, the scheduler and all that users see follow from the result. This
-//! module does no I/O, except for one call in `fallback`. A wrong verdict can cost only
-//! availability, because no lease, vote or commit depends on it.
+//! module does no I/O. A wrong verdict can cost only availability, because no lease, vote or commit
+//! depends on it.
 
 mod blame;
-pub(crate) mod fallback;
 mod judge;
 mod link_meter;
 mod pulses;
@@ -30,11 +29,10 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use strata_proto::stratapb::{Connectivity, LinkQuality, Pulse, StoreHealth, StoreMeasurements};
-use strata_raftstore::{Liveness, PULSE_LEVEL, Progress};
+use strata_raftstore::{Liveness, Progress};
 use strata_scheduler::{Absence, Handicaps};
 
 use crate::membership::Refusal;
-pub use fallback::is_far_behind;
 use pulses::Pulses;
 pub use verdict::{Condition, Diagnosis, Problem, Verdict};
 
@@ -96,7 +94,6 @@ impl Link {
 /// The inputs of [`Health::round`].
 pub(crate) struct Round<'a> {
     pub(crate) now: Duration,
-    pub(crate) level: u64,
     pub(crate) others: &'a [u64],
     /// The other stores that count towards a majority.
     pub(crate) active: &'a [u64],
@@ -248,7 +245,6 @@ impl Health {
     pub(crate) fn round(&self, round: &Round<'_>) -> Vec<(u64, Pulse)> {
         let Round {
             now,
-            level,
             others,
             active,
             ..
@@ -270,11 +266,11 @@ impl Health {
         }
         let shard_wait = now.saturating_sub(round.progress.ticked_at.unwrap_or(now));
         state.measure_progress(now, &round.progress, shard_wait);
-        fallback::limit_measurements(level, &mut state.own().measurements);
-        let mut pulses = Vec::new();
-        if level >= PULSE_LEVEL {
-            pulses = state.pulses.round(now, others, active);
-        }
+        // Stores that are not admitted may have lost their data. Two of them must not count as a majority.
+        let mut pulses = match round.is_admitted || round.is_reverted {
+            true => state.pulses.round(now, others, active),
+            false => Vec::new(),
+        };
         state.own().measurements.bad_link = state.pulses.own_links.evidence;
         state.judge(now, active);
         // A store with a blocked Raft shard, or a reverted one, cannot lead. But the followers of
@@ -293,7 +289,6 @@ impl Health {
                 pulse.echo_boot = 0;
             }
         }
-        fallback::limit_pulses(level, is_blocked, &mut pulses);
         pulses
     }
 }
@@ -464,8 +459,8 @@ impl Health {
 
     /// Returns which processes are alive. Sleeping regions exchange no heartbeats, so they learn of
     /// failures from this.
-    pub(crate) fn liveness(&self, now: Duration, may_sleep: bool) -> Liveness {
-        self.0.lock().pulses.liveness(now, may_sleep)
+    pub(crate) fn liveness(&self, now: Duration) -> Liveness {
+        self.0.lock().pulses.liveness(now)
     }
 
     /// Returns the total size of the other stores' raw API v1 data, as last measured. A store

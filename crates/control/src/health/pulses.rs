@@ -288,7 +288,7 @@ impl Pulses {
     /// Returns which stores are alive, with their boot numbers. Sleeping regions exchange no
     /// heartbeats, so they use this result to detect failures. A store counts as alive until its
     /// last echo is older than twice `support_time`.
-    pub(super) fn liveness(&self, now: Duration, may_sleep: bool) -> Liveness {
+    pub(super) fn liveness(&self, now: Duration) -> Liveness {
         let is_alive =
             |peer: &RemoteStore| (peer.echoed).is_some_and(|at| now <= at + self.support_time * 2);
         let is_late =
@@ -296,7 +296,7 @@ impl Pulses {
         let alive = self.peers.iter().filter(|(_, peer)| is_alive(peer));
         let late = alive.clone().filter(|(_, peer)| is_late(peer));
         Liveness {
-            own_boot: if may_sleep { self.boot } else { 0 },
+            own_boot: self.boot,
             boots: alive.map(|(id, peer)| (*id, peer.last.boot)).collect(),
             late: late.map(|(id, _)| *id).collect(),
         }

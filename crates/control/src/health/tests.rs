@@ -1,7 +1,6 @@
 //! Tests of the verdicts of stores whose pulses arrive without delay.
 
-use strata_proto::stratapb::{CutLink, NodeFigures, NodeSummary};
-use strata_raftstore::HEALTH_LEVEL;
+use strata_proto::stratapb::CutLink;
 
 use super::*;
 
@@ -9,7 +8,6 @@ use super::*;
 struct Stores {
     all: Vec<Health>,
     now: Duration,
-    level: u64,
 }
 
 fn process(id: u64, boot: u64) -> Health {
@@ -18,15 +16,10 @@ fn process(id: u64, boot: u64) -> Health {
 
 impl Stores {
     fn new(n: u64) -> Self {
-        Self::at_level(n, HEALTH_LEVEL)
-    }
-
-    fn at_level(n: u64, level: u64) -> Self {
         let all = (1..=n).map(|id| process(id, id)).collect();
         let mut stores = Stores {
             all,
             now: Duration::ZERO,
-            level,
         };
         for health in &stores.all {
             (1..=n).for_each(|to| health.on_link(stores.now, to, Link::Open));
@@ -42,7 +35,6 @@ impl Stores {
                 let others = &Vec::from_iter((1..=self.all.len() as u64).filter(|id| *id != from));
                 let round = Round {
                     now: self.now,
-                    level: self.level,
                     others,
                     active: others,
                     is_reverted: false,
@@ -177,40 +169,6 @@ fn pause_of_the_observer_changes_no_verdict() {
     stores.now += Duration::from_secs(30);
     stores.run(1, |from, _| from == 3);
     assert_eq!(stores.problems(1), [(3, Condition::Silent)]);
-}
-
-#[test]
-fn streams_and_summaries_decide_only_where_pulses_cannot() {
-    let full = NodeSummary {
-        store_id: 2,
-        figures: Some(NodeFigures {
-            disk_is_short: true,
-            raw_v1_bytes: 7,
-            ..NodeFigures::default()
-        }),
-        ..NodeSummary::default()
-    };
-    for (level, problems, raw_bytes) in [
-        (
-            PULSE_LEVEL - 1,
-            &[(2, Condition::DiskFull), (3, Condition::Silent)][..],
-            7,
-        ),
-        (PULSE_LEVEL, &[], 7),
-        (HEALTH_LEVEL, &[], 0),
-    ] {
-        let mut stores = Stores::at_level(3, level);
-        stores.all[0].on_summary(level, &full);
-        let empty = NodeSummary {
-            store_id: 3,
-            ..NodeSummary::default()
-        };
-        stores.all[0].on_summary(level, &empty);
-        stores.all[0].on_link(stores.now, 3, Link::Broken("reset".to_owned()));
-        assert_eq!(stores.all[0].others_raw_v1_bytes(), raw_bytes);
-        stores.run(1, |_, _| false);
-        assert_eq!(stores.problems(1), problems, "level {level}");
-    }
 }
 
 #[test]

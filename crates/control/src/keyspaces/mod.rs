@@ -32,7 +32,6 @@ use strata_proto::stratapb::{
     AccessPolicy, ChangeAccessRequest, ChangeKeyspaceRequest, ChangeKeyspaceResponse,
     GetAccessRequest, PutKeyspace,
 };
-use strata_raftstore::ACCESS_LEVEL;
 
 use crate::calls::{self, CallError};
 use crate::locator::Locator;
@@ -68,11 +67,6 @@ impl Keyspaces {
         let action = Action::try_from(request.action)
             .map_err(|_| CallError::invalid("this version does not support the change"))?;
         check_keyspace_name(&request.name).map_err(CallError::Invalid)?;
-        if locator.context.cluster.level_in_use().get() < ACCESS_LEVEL {
-            return Err(CallError::Pending(format!(
-                "users and keyspaces need cluster level {ACCESS_LEVEL}: upgrade every node"
-            )));
-        }
         let work = Work {
             keyspaces: self,
             data: Data {

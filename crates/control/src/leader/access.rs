@@ -9,16 +9,12 @@ use futures::{StreamExt, stream};
 use slog::info;
 use strata_access::{
     ChangeError, Permissions, apply, check_lockout, describe, may_lock_out, user_name,
-    uses_last_name,
 };
 use strata_planted_faults::planted;
-use strata_proto::refusal::NEEDS_LEVEL;
-use strata_proto::stratapb::change_access_request::Change;
 use strata_proto::stratapb::{
     AccessPolicy, ChangeAccessRequest, ChangeAccessResponse, ClusterDecisions, GetAccessRequest,
     GetAccessResponse, Role, StoreAccess, SyncAccessRequest,
 };
-use strata_raftstore::{ACCESS_LEVEL, COMMON_NAME_LEVEL, USAGE_LEVEL};
 use strata_scheduler::{read_access, replace_access};
 
 use super::Leader;
@@ -133,23 +129,6 @@ impl Leader {
     ) -> Result<ChangeAccessResponse, CallError> {
         let unknown = || CallError::invalid("this version does not support the change");
         let (caller, change) = (request.caller, request.change.ok_or_else(unknown)?);
-        if self.decisions().in_use < ACCESS_LEVEL {
-            return Err(CallError::Pending(format!(
-                "users and keyspaces need cluster level {ACCESS_LEVEL}: upgrade every node"
-            )));
-        }
-        let has_name_rule = self.decisions().in_use >= COMMON_NAME_LEVEL;
-        if matches!(change, Change::LastCommonName(_)) && !has_name_rule {
-            return Err(CallError::Pending(NEEDS_LEVEL.about(
-                "choosing the common name",
-                format_args!("{COMMON_NAME_LEVEL}: upgrade every node"),
-            )));
-        }
-        if matches!(change, Change::Quota(_)) && self.decisions().in_use < USAGE_LEVEL {
-            return Err(CallError::Pending(format!(
-                "quotas need cluster level {USAGE_LEVEL}: upgrade every node"
-            )));
-        }
         let caller_under =
             |policy: &AccessPolicy| user_name(policy, &caller, request.caller_names.as_ref());
         let host = &*self.context.host;
@@ -165,11 +144,7 @@ impl Leader {
             ChangeError::NotFound(reason) => CallError::NotFound(reason),
         })?;
         let is_unchanged = next.is_none();
-        if let Some(mut next) = next {
-            // Record the rule, so that enabling or disabling access control renames nobody.
-            if has_name_rule {
-                next.last_common_name.get_or_insert(uses_last_name(&known));
-            }
+        if let Some(next) = next {
             if may_lock_out(&known, &next) && !planted!(AccessEnabledUnconfirmed) {
                 let stores = self.sync_stores(deadline).await;
                 check_lockout(&next, caller_under(&next), &stores).map_err(CallError::Invalid)?;

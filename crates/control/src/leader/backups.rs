@@ -2,7 +2,6 @@
 
 use strata_proto::stratapb::update_gc::Change;
 use strata_proto::stratapb::{BackupLag, BackupReport, ReportBackupResponse, UpdateGc};
-use strata_raftstore::BACKUP_REPORT_LEVEL;
 use strata_scheduler::BACKUPS_MAX;
 use strata_txn::{SystemHost, Timestamp};
 
@@ -17,11 +16,6 @@ impl Leader {
         &self,
         mut report: BackupReport,
     ) -> Result<ReportBackupResponse, CallError> {
-        if self.decisions().in_use < BACKUP_REPORT_LEVEL {
-            return Err(CallError::Unavailable(format!(
-                "continuous backups need cluster level {BACKUP_REPORT_LEVEL}: upgrade all stores"
-            )));
-        }
         for text in [&mut report.location, &mut report.blocker] {
             *text = text.chars().take(TEXT_MAX).collect();
         }

@@ -13,12 +13,11 @@ use std::time::Duration;
 use futures::future::join_all;
 use slog::error;
 use strata_proto::metapb::PeerRole;
-use strata_proto::refusal::NEEDS_LEVEL;
 use strata_proto::stratapb::checksum_replica_request::Step;
 use strata_proto::stratapb::{
     ChecksumReplicaRequest, Comparison, Mismatch, ReplicaChecksum, VerifyRegionRequest,
 };
-use strata_raftstore::{SYSTEM_REGION_ID, VERIFY_LEVEL, is_joint};
+use strata_raftstore::{SYSTEM_REGION_ID, is_joint};
 
 use super::Leader;
 use crate::calls::{self, Call, CallError, SystemCall};
@@ -37,12 +36,6 @@ impl Leader {
         request: VerifyRegionRequest,
         deadline: Duration,
     ) -> Result<Comparison, CallError> {
-        if self.decisions().in_use < VERIFY_LEVEL {
-            // The caller retries, because a new cluster reaches its level only after a moment.
-            return Err(CallError::Pending(
-                NEEDS_LEVEL.about("this", format_args!("{VERIFY_LEVEL}: upgrade all nodes")),
-            ));
-        }
         let mut comparison = request.comparison.unwrap_or_default();
         if comparison.id == 0 {
             return self.begin_comparison(comparison.region_id, deadline).await;

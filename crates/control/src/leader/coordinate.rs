@@ -8,7 +8,7 @@ use futures::future::BoxFuture;
 use strata_proto::stratapb::{
     CoordinateRequest, CoordinateResponse, Erasure, ErasureList, GcState, UpdateGc,
 };
-use strata_raftstore::{ERASURE_LEVEL, InvalidRequest, SystemView, TRANSACTION_LEVEL};
+use strata_raftstore::SystemView;
 use strata_scheduler::{
     TimestampRound, begin_erasures, read_erasures, read_erasures_since, read_gc_state,
     record_erasure, update_gc,
@@ -59,15 +59,15 @@ impl Leader {
         Ok(list)
     }
 
-    /// Reads region 1, after beginning the record of erasures if the cluster level allows that.
-    /// Every sync and GC report passes here, so the record begins soon after the level rises.
+    /// Reads region 1, after beginning the record of erasures if there is none. Every sync and GC
+    /// report passes here, so the record begins soon after the cluster has started.
     async fn read_recording(&self, deadline: Duration) -> Result<Arc<dyn SystemView>, String> {
         let view = self
             .read(deadline)
             .await
             .map_err(|error| error.to_string())?;
         let since = read_erasures_since(&*view).map_err(|error| error.to_string())?;
-        if since.is_some() || self.decisions().in_use < ERASURE_LEVEL {
+        if since.is_some() {
             return Ok(view);
         }
         let mut since = self.timestamp().await?;
@@ -115,29 +115,11 @@ impl SystemHost for Leader {
     }
 
     fn record_erasure(&self, erasure: Erasure) -> BoxFuture<'_, Result<(), String>> {
-        Box::pin(async {
-            // A new leader may not know the level that its predecessor used, so the record decides.
-            if self.decisions().in_use < ERASURE_LEVEL {
-                let deadline = self.context.now() + self.context.options.forward_time;
-                let view = self.read_recording(deadline).await?;
-                let since = read_erasures_since(&*view).map_err(|error| error.to_string())?;
-                // Nothing relies on the record yet. A refusal would block deletions for as long as a
-                // stopped store delays the level.
-                if since.is_none() {
-                    return Ok(());
-                }
-            }
-            self.write(record_erasure(erasure)).await.map(drop)
-        })
+        Box::pin(async { self.write(record_erasure(erasure)).await.map(drop) })
     }
 
     fn update_gc(&self, update: UpdateGc) -> BoxFuture<'_, Result<GcState, String>> {
         Box::pin(async {
-            // Refuse until all stores are upgraded, because a store with an older binary would exit
-            // when it applies this command.
-            if self.context.cluster.level_in_use().get() < TRANSACTION_LEVEL {
-                return Err(InvalidRequest::TransactionsNotYet.to_string());
-            }
             let written = self.write(update_gc(update)).await?;
             Ok(self.observed(written.gc.unwrap_or_default()))
         })

@@ -4,10 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use slog::info;
-use strata_proto::refusal::NEEDS_LEVEL;
 use strata_proto::stratapb::{HttpApiResponse, HttpApiSwitch};
-use strata_raftstore::HTTP_API_LEVEL;
-use strata_scheduler::{is_removed_store, level_of, read_http_api, replace_http_api};
+use strata_scheduler::{read_http_api, replace_http_api};
 
 use super::Leader;
 use crate::calls::CallError;
@@ -43,18 +41,13 @@ impl Leader {
         deadline: Duration,
     ) -> Result<HttpApiResponse, CallError> {
         let known = self.read_switch(deadline).await?;
-        let has_level = self.decisions().in_use >= HTTP_API_LEVEL;
-        let enabled = match enable {
-            // Write even an unchanged value, to supersede a write whose outcome is unknown.
-            Some(enabled) if has_level => enabled,
-            Some(enabled) if enabled != known.enabled => return Err(self.lacks_http_api_level()),
-            _ => {
-                return Ok(HttpApiResponse {
-                    enabled: known.enabled,
-                    unconfirmed: Vec::new(),
-                });
-            }
+        let Some(enabled) = enable else {
+            return Ok(HttpApiResponse {
+                enabled: known.enabled,
+                unconfirmed: Vec::new(),
+            });
         };
+        // Write even an unchanged value, to supersede a write whose outcome is unknown.
         let version = known.version + 1;
         self.follow_switch(version);
         let written = self
@@ -69,16 +62,6 @@ impl Leader {
             enabled,
             unconfirmed: failed.map(|store| store.store_id).collect(),
         })
-    }
-
-    fn lacks_http_api_level(&self) -> CallError {
-        let records = self.decisions().stores.unwrap_or_default().records;
-        let mut stores = records.into_iter().filter_map(|record| record.store);
-        let need = NEEDS_LEVEL.about("this", HTTP_API_LEVEL);
-        match stores.find(|store| !is_removed_store(store) && level_of(store) < HTTP_API_LEVEL) {
-            Some(old) => CallError::Invalid(format!("{need}: upgrade store {}", old.id)),
-            None => CallError::Pending(format!("{need}, which not every node uses yet")),
-        }
     }
 
     /// Reads the switch linearizably, and updates the copy that stores receive.

@@ -22,7 +22,7 @@ const WAKES_PER_LOOKUP_MAX: usize = 16;
 
 /// The way in which a lookup identifies a region.
 #[derive(Clone, Debug)]
-pub enum Lookup {
+pub(super) enum Lookup {
     /// The region with this ID.
     Id(u64),
     /// The region that contains this key.
@@ -33,7 +33,7 @@ pub enum Lookup {
 
 impl Lookup {
     /// Returns the lookups of a request, in the order that [`query_response`] expects.
-    pub fn all_of(request: &QueryRegionRequest) -> impl Iterator<Item = Lookup> {
+    fn all_of(request: &QueryRegionRequest) -> impl Iterator<Item = Lookup> {
         let keys = request.keys.iter().cloned().map(Lookup::Key);
         keys.chain(request.prev_keys.iter().cloned().map(Lookup::Before))
             .chain(request.ids.iter().copied().map(Lookup::Id))
@@ -181,8 +181,7 @@ impl Leader {
 ///
 /// # Panics
 /// If the number of results differs from the number of lookups.
-#[must_use]
-pub fn query_response(
+fn query_response(
     cluster_id: u64,
     request: &QueryRegionRequest,
     found: Vec<Option<RegionResponse>>,

@@ -39,8 +39,8 @@ use parking_lot::Mutex;
 use slog::warn;
 use strata_proto::stratapb::{AccessPolicy, BackupReport, ScopedRestore};
 use strata_raftstore::{
-    CLOCK_RECORD_LEVEL, Error, HISTORY_LEVEL, HTTP_API_LEVEL, Now, RegionResponse, Request,
-    RequestBody, RequestHeader, SYSTEM_REGION_ID, SystemView, SystemViewError,
+    Error, Now, RegionResponse, Request, RequestBody, RequestHeader, SYSTEM_REGION_ID, SystemView,
+    SystemViewError,
 };
 use strata_scheduler::{
     LeaderState, OracleError, Relapses, Response, SystemState, TimestampOracle, TimestampRound,
@@ -51,7 +51,7 @@ use strata_txn::{Coordinator, Timestamp};
 use crate::context::Context;
 use crate::host::Observation;
 
-pub use lookup::{Lookup, query_response};
+use lookup::Lookup;
 pub use split::SPLIT_KEYS_MAX;
 
 /// Timeout for the first read of the replicated state in a term.
@@ -124,7 +124,8 @@ impl Leader {
         });
         let (system, access, gc, switch) = loaded.ok()?;
         let window_ms = options.timestamp_window.as_millis() as u64;
-        let oracle = TimestampOracle::new(term, window_ms, system.reserved_until_ms, now);
+        let mut oracle = TimestampOracle::new(term, window_ms, system.reserved_until_ms, now);
+        oracle.era_id = context.cluster.boot();
         let store_id = context.cluster.store_id;
         Some(Leader {
             term,
@@ -241,16 +242,7 @@ impl Leader {
     ) -> Result<strata_proto::pdpb::Timestamp, OracleError> {
         let (context, mut turn) = (&*self.context, None);
         loop {
-            let step = {
-                let mut oracle = self.oracle.lock();
-                let level = context.cluster.level_in_use().get();
-                oracle.keeps_names = level >= HTTP_API_LEVEL;
-                oracle.records_clock = level >= CLOCK_RECORD_LEVEL;
-                if level >= HISTORY_LEVEL {
-                    oracle.era_id = context.cluster.boot();
-                }
-                round.step(&mut oracle, count, self.clocks())?
-            };
+            let step = round.step(&mut self.oracle.lock(), count, self.clocks())?;
             let response = match step {
                 TimestampStep::Respond(last) => {
                     let composed = Timestamp::compose(last.physical as u64, last.logical as u64);

@@ -8,7 +8,6 @@ use std::time::Duration;
 use slog::{info, warn};
 use strata_proto::stratapb::replace_store_response::State;
 use strata_proto::stratapb::{ReplaceStoreRequest, ReplaceStoreResponse};
-use strata_raftstore::PULSE_LEVEL;
 use strata_scheduler::{Integrity, Replacement};
 
 use super::Leader;
@@ -40,7 +39,6 @@ impl Leader {
         {
             return Err(CallError::invalid("the store belongs to another cluster"));
         }
-        self.require_level(PULSE_LEVEL)?;
         let mut decided = Replacement::Granted;
         self.change(deadline, |state, now| {
             let known = self.integrity(now, id);

@@ -51,7 +51,7 @@ impl Leader {
         if !outcome.fresh.is_empty() {
             (self.context.host).observe(Observation::RegionsReported(outcome.fresh));
         }
-        self.start_updates(outcome.updates, outcome.decisions.in_use);
+        self.start_updates(outcome.updates);
         RegionReportsReply {
             decisions: Some(ClusterDecisions {
                 access,
@@ -82,7 +82,7 @@ impl Leader {
         let updates = state.tick(context.now(), &context.options.scheduling, system, &known);
         let ended = state.take_ended();
         drop(state);
-        self.start_updates(updates, known.in_use);
+        self.start_updates(updates);
         for operator in ended {
             context.host.observe(Observation::OperatorEnded(&operator));
             let outcome = match operator.outcome {
@@ -113,19 +113,19 @@ impl Leader {
     }
 
     /// Replicates each update in its own task, which outlives the call that caused it.
-    pub(super) fn start_updates(self: &Arc<Self>, updates: Vec<Update>, in_use: u64) {
+    pub(super) fn start_updates(self: &Arc<Self>, updates: Vec<Update>) {
         for update in updates {
-            let replicated = self.clone().replicate(update, in_use);
+            let replicated = self.clone().replicate(update);
             self.context.host.spawn(Box::pin(replicated));
         }
     }
 
     /// Writes an update to region 1, followed by any changes that accumulated meanwhile. A failed
     /// write is not retried here, because the `LeaderState` issues the update again later.
-    async fn replicate(self: Arc<Self>, update: Update, in_use: u64) {
+    async fn replicate(self: Arc<Self>, update: Update) {
         let (logger, mut pending) = (&self.context.logger, Some(update));
         while let Some(update) = pending {
-            let written = self.write(update.command(in_use)).await;
+            let written = self.write(update.command()).await;
             if let Err(reason) = &written {
                 debug!(logger, "an update was not recorded"; "update" => %update, "reason" => reason);
             }

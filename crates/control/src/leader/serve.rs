@@ -49,7 +49,6 @@ impl Leader {
             Call::MovePeer(call) => Reply::MovePeer(self.move_peer(call, deadline).await?),
             Call::MergeRegion(call) => Reply::MergeRegion(self.merge_region(call, deadline).await?),
             Call::ReportBackup(report) => Reply::ReportBackup(self.report_backup(report).await?),
-            Call::Restore(update) => Reply::Restore(self.update_restore(update).await?),
             Call::Restores(update) => Reply::Restores(self.update_restores(update).await?),
             Call::Backups(_) => Reply::Backups(BackupList {
                 backups: self.backup_lags(),

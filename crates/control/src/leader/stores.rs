@@ -6,9 +6,8 @@ use std::time::Duration;
 use slog::info;
 use strata_proto::metapb::{NodeState, Store};
 use strata_proto::pdpb::{GetAllStoresRequest, GetAllStoresResponse, GetStoreResponse};
-use strata_proto::refusal::NEEDS_LEVEL;
 use strata_proto::stratapb::*;
-use strata_raftstore::{SPLIT_LEVEL, SYSTEM_REGION_ID};
+use strata_raftstore::{FLOOR_LEVEL, SYSTEM_REGION_ID};
 use strata_scheduler::{
     ChangeRefused, ForgetRefused, LeaderState, Update, is_removed_store, level_of,
 };
@@ -21,16 +20,6 @@ use crate::health::Verdict;
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
 
 impl Leader {
-    /// Refuses a call as unavailable until every node uses the cluster level that it needs.
-    pub(super) fn require_level(&self, level: u64) -> Result<(), CallError> {
-        if self.decisions().in_use < level {
-            return Err(CallError::Unavailable(
-                NEEDS_LEVEL.about("this", format_args!("{level}: upgrade all nodes")),
-            ));
-        }
-        Ok(())
-    }
-
     /// Returns all stores. Each member is listed with the address that it last reported, or else
     /// with its address in this node's address book. The address stored in region 1 is used only if
     /// neither exists. That address may point to another cluster, if the data directories were
@@ -120,7 +109,7 @@ impl Leader {
         StatusResponse {
             cluster_id: self.cluster_id(),
             stores: stores.into_iter().map(status).collect(),
-            level: decisions.in_use,
+            level: decisions.in_use.max(FLOOR_LEVEL),
             api_v1: Some(decisions.v1),
             scheduler_store_id: self.context.cluster.store_id,
             // The restore marker is only for display, so read it from memory without a quorum.
@@ -147,11 +136,8 @@ impl Leader {
         zones: &[String],
         deadline: Duration,
     ) -> Result<ChangeClusterResponse, CallError> {
-        let level = self.context.cluster.level_in_use();
-        self.change(deadline, |state, _| {
-            state.set_leader_zones(level.get(), zones)
-        })
-        .await?;
+        self.change(deadline, |state, _| state.set_leader_zones(zones))
+            .await?;
         info!(self.context.logger, "cluster configuration changed"; "leader_zones" => ?zones);
         Ok(ChangeClusterResponse {})
     }
@@ -161,7 +147,6 @@ impl Leader {
         request: SetApiV1Request,
         deadline: Duration,
     ) -> Result<SetApiV1Response, CallError> {
-        self.require_level(SPLIT_LEVEL)?;
         self.change(deadline, |state, _| state.set_v1(request.api_v1()))
             .await?;
         Ok(SetApiV1Response {})
@@ -287,7 +272,7 @@ impl Leader {
             let decided = decide(&mut self.state.lock(), self.context.now());
             match decided {
                 Ok(None) => return Ok(()),
-                Ok(Some(update)) => self.start_updates(vec![update], self.decisions().in_use),
+                Ok(Some(update)) => self.start_updates(vec![update]),
                 Err(ChangeRefused::Busy) => {}
                 Err(refused @ ChangeRefused::Joining(_)) => {
                     return Err(CallError::Pending(refused.to_string()));

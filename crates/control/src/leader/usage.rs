@@ -7,11 +7,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::join_all;
 use strata_access::{KEYSPACE_ID_MAX, PREFIX_BYTES_MAX, listed_scopes, named_scope};
-use strata_proto::refusal::NEEDS_LEVEL;
 use strata_proto::stratapb::{
     MeasureUsageRequest, RegionUsage, StoreUsage, UsageFigures, UsageReport, UsageRequest,
 };
-use strata_raftstore::USAGE_LEVEL;
 
 use super::Leader;
 use crate::calls::{Call, CallError, MeasureUsage, SystemCall};
@@ -32,11 +30,6 @@ impl Leader {
         &self,
         UsageRequest { scope, regions_max }: UsageRequest,
     ) -> Result<UsageReport, CallError> {
-        if self.decisions().in_use < USAGE_LEVEL {
-            return Err(CallError::Invalid(
-                NEEDS_LEVEL.about("usage", format_args!("{USAGE_LEVEL}: upgrade every node")),
-            ));
-        }
         if scope.as_ref().is_some_and(|one| {
             one.prefix.len() > PREFIX_BYTES_MAX || one.keyspace_id > Some(KEYSPACE_ID_MAX)
         }) {

@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 
 use strata_proto::metapb::NodeState;
 use strata_proto::stratapb::{JoinResponse, StoreProcess, StoreReply};
-use strata_raftstore::HISTORY_LEVEL;
 
 use super::address_book::Trust;
 use super::decisions::{listed, store_list};
@@ -54,11 +53,7 @@ impl Cluster {
 
     /// Returns whether `boot` is this process, or a member's that has passed a handshake.
     pub(crate) fn is_accepted(&self, boot: u64) -> bool {
-        if boot == 0 {
-            // Older versions do not name their process.
-            return self.decisions().level < HISTORY_LEVEL;
-        }
-        boot == self.process.boot || self.book.is_accepted(boot)
+        boot != 0 && (boot == self.process.boot || self.book.is_accepted(boot))
     }
 
     /// Returns the IDs of the other stores, except those that are lost or have never started.

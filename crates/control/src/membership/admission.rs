@@ -49,18 +49,18 @@ impl Admission {
 impl Cluster {
     pub(super) fn begin_admission(&self) -> Result<(), String> {
         let initial = &self.ident.initial_stores;
-        if self.ident.admitted {
-            self.admission.lock().is_admitted = true;
-            Ok(())
-        } else if initial.len() == 1 || !initial.contains(&self.store_id) {
-            // This store is admitted without handshakes. Either it bootstrapped the cluster alone,
-            // or it joined an existing cluster. In the second case, region 1 has already recorded
-            // its incarnation.
-            self.admit()
-        } else {
+        // A store that bootstrapped the cluster alone needs no handshakes. Nor does one that has joined,
+        // because region 1 has already recorded its incarnation.
+        if !self.ident.admitted && initial.len() > 1 && initial.contains(&self.store_id) {
             self.admission.lock().awaited = self.others().into_iter().collect();
-            Ok(())
+        } else if !self.has_reached_floor() {
+            // The first accepted handshake admits this store (`floor`).
+        } else if self.ident.admitted {
+            self.admission.lock().is_admitted = true;
+        } else {
+            self.admit()?;
         }
+        Ok(())
     }
 
     /// Records that store `store_id` has responded to the handshake, and has therefore synced this
@@ -97,9 +97,23 @@ impl Cluster {
         Ok(())
     }
 
-    /// Returns the stores that must still respond before this store is admitted.
-    pub(crate) fn awaited_stores(&self) -> Vec<u64> {
-        self.admission.lock().awaited.iter().copied().collect()
+    /// Returns what this store still needs for its admission, if anything.
+    pub(crate) fn awaited(&self) -> Option<String> {
+        let own = self.admission.lock();
+        (!own.is_admitted).then(|| match Vec::from_iter(&own.awaited) {
+            missing if missing.is_empty() => {
+                "waiting for another node of this version, before upgrading the data directory"
+                    .to_owned()
+            }
+            missing => {
+                format!("waiting for stores {missing:?} to record this store's data directory")
+            }
+        })
+    }
+
+    /// Returns whether this data directory has ever been admitted, and may therefore hold data.
+    pub(super) fn has_formed(&self) -> bool {
+        self.ident.admitted || self.admission.lock().is_admitted
     }
 
     /// Returns whether the store may take part in Raft.

@@ -7,7 +7,7 @@
 
 use strata_proto::stratapb::coordinate_request::Body;
 use strata_proto::stratapb::{CoordinateRequest, JoinRequest, RegionReports};
-use strata_raftstore::MEMBERSHIP_LEVEL;
+use strata_raftstore::FLOOR_LEVEL;
 use strata_scheduler::level_of;
 
 use super::Cluster;
@@ -32,7 +32,7 @@ impl Cluster {
             ));
         }
         let store = request.store.clone().unwrap_or_default();
-        let level = self.decisions().level;
+        let level = self.decisions().level.max(FLOOR_LEVEL);
         if level_of(&store) < level {
             return Err(CallError::Invalid(format!(
                 "the new node does not support cluster level {level}: upgrade it"
@@ -82,7 +82,7 @@ impl Cluster {
         match self.refusal(store_id, level) {
             // Accept reports from a drained store. The responses inform that store of its removal
             // and list the remaining members.
-            Some(_) if is_removed && level >= MEMBERSHIP_LEVEL => Ok(()),
+            Some(_) if is_removed => Ok(()),
             Some(refusal) => Err(CallError::Invalid(refusal)),
             None if self.is_accepted(reports.boot) => Ok(()),
             None => Err(CallError::invalid("the sender has passed no handshake")),

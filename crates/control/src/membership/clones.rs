@@ -23,7 +23,7 @@ use strata_proto::stratapb::{JoinRequest, JoinResponse, StoreIdent, Testimony};
 use super::Dialer;
 use crate::host::within;
 
-/// Returns the boot number in a handshake, or 0 if its sender runs an earlier version.
+/// Returns the boot number in a handshake, or 0 if it has no testimony.
 #[must_use]
 pub fn boot_of(testimony: &Option<Testimony>) -> u64 {
     testimony.as_ref().map_or(0, |testimony| testimony.boot)

@@ -24,7 +24,7 @@ use std::sync::{Arc, OnceLock};
 use parking_lot::Mutex;
 use strata_proto::metapb::{NodeState, Store};
 use strata_proto::stratapb::{AccessPolicy, ClusterDecisions, StoreIdent, StoreRecord};
-use strata_raftstore::ClusterLevel;
+use strata_raftstore::{ClusterLevel, FLOOR_LEVEL};
 use strata_scheduler::{REMOVED_STORES_MAX, client_cluster_id, find_record};
 
 use super::refusal::SUPERSEDED_MARKER;
@@ -143,8 +143,8 @@ impl Cluster {
                 && (known.v1 == 0 || next.v1 == known.v1),
             "cluster decisions regressed: {known:?} -> {next:?}"
         );
-        if next.level > 0 {
-            self.records.mark_level(next.level)?;
+        if known.level < FLOOR_LEVEL && next.level >= FLOOR_LEVEL {
+            self.records.upgrade_format()?;
         }
         let record = ClusterDecisions {
             access: (access.version > 0).then(|| (*access).clone()),

@@ -15,7 +15,6 @@
 use std::sync::atomic::Ordering;
 
 use strata_proto::stratapb::{JoinResponse, StoreHello, StoreReply};
-use strata_raftstore::HISTORY_LEVEL;
 
 use super::decisions::listed;
 use super::records::write_incarnation;
@@ -150,6 +149,7 @@ impl Cluster {
             )));
         }
         let peer = HandshakePeer::from(reply);
+        self.check_release(&peer);
         let unwanted = |(_, reason)| HandshakeError::Unwanted(reason);
         if !reply.refusal.is_empty() {
             let verdict = self.judge(&peer, heard, |_| ());
@@ -182,14 +182,11 @@ impl Cluster {
             (peer.testimony, peer.level) = (&reply.removal_testimony, u64::MAX);
         }
         let Some(other) = peer.testimony else {
-            return is_expected && self.decisions().level < HISTORY_LEVEL;
+            return false;
         };
         let seen = other.known.get(&self.store_id).and_then(|seen| seen.run);
         let is_current = seen.is_none_or(|seen| self.has_run(seen));
-        // Earlier releases omit their address when they notify a store of its removal, so an empty
-        // address passes.
-        let is_listed = peer.address.is_empty()
-            || self.book.listed_address(peer.id).as_deref() == Some(peer.address);
+        let is_listed = self.book.listed_address(peer.id).as_deref() == Some(peer.address);
         // A reverted directory may be a copy that was started elsewhere, and must not get the
         // original store replaced. It therefore needs to run at the store's listed address. The
         // peer must be at its own listed address too, or have seen a step that this directory
@@ -272,6 +269,7 @@ impl Cluster {
         if !self.is_member(id) {
             return Err(format!("store {id} is not a peer in this cluster"));
         }
+        self.reach_floor()?;
         // Hold the lock during the write, so that concurrent handshakes cannot each record their own.
         let mut first = self.incarnations.lock();
         let known = (self.decisions.listed_incarnation(id)).or(first.get(&id).copied());
@@ -309,11 +307,7 @@ impl Cluster {
     /// leases unsafe.
     pub(super) fn check_hello(&self, hello: &StoreHello) -> Result<(), String> {
         if hello.cluster_id != self.cluster_id {
-            let formed = if self.is_admitted() {
-                FORMED_MARKER
-            } else {
-                ""
-            };
+            let formed = if self.has_formed() { FORMED_MARKER } else { "" };
             return Err(format!(
                 "store {} belongs to cluster {:016x}, but this is store {} of cluster {:016x}{formed}; \
                  {FLAGS_MARKER}, or use --join to add a node to a running cluster",

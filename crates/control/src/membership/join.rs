@@ -26,7 +26,6 @@ use strata_proto::stratapb::{
     ClusterDecisions, JoinRequest, JoinResponse, ReplaceStoreRequest, ReplaceStoreResponse,
     StoreIdent,
 };
-use strata_raftstore::WITNESS_LEVEL;
 use strata_storage::bootstrap::layout_of_ident;
 
 use super::Process;
@@ -125,12 +124,12 @@ impl<D: Dialer> Joiner<D> {
 
                 match response.and_then(|response| accept(response, own, known, incarnation)) {
                     // The responder may belong to a copy of the cluster, whose store list could
-                    // expel real members. Once handshakes can detect copies, a restarting member
-                    // therefore ignores these decisions, and takes them only from handshakes.
+                    // expel real members. A restarting member therefore ignores these decisions, and
+                    // takes them only from handshakes.
                     Ok(joined) => {
                         return self
                             .merged(joined, known)
-                            .map(|joined| (known.in_use < WITNESS_LEVEL).then_some(joined));
+                            .map(|joined| (!is_optional).then_some(joined));
                     }
                     Err(CallError::Invalid(reason)) if may_refuse => {
                         refusal = Some(format!("cannot join through {address}: {reason}"));

@@ -14,6 +14,7 @@
 //! | `verdict` | who belongs: one table of all cases |
 //! | `clones` | how a second process of a running store stays out |
 //! | `admission` | why a store that has lost its data never votes |
+//! | `floor` | when the data directory of an older release is upgraded |
 //! | `witness` | why an older copy of a data directory never votes |
 //! | `refusal`, `strangers` | who is wrong in a refusal, and which refused copies users see |
 //! | `join`, `admit` | the two sides of a join: the new node's and the cluster's |
@@ -30,6 +31,7 @@ mod client_id;
 mod clones;
 mod decisions;
 mod discovery;
+mod floor;
 mod handshake;
 mod inquiry;
 mod join;
@@ -40,6 +42,7 @@ mod verdict;
 mod witness;
 
 use std::collections::BTreeMap;
+use std::sync::OnceLock;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
@@ -108,6 +111,8 @@ pub struct Cluster {
     /// The other nodes' addresses on the command line.
     seeds: Mutex<Vec<String>>,
     is_superseded: AtomicBool,
+    /// Why this store must stop, if it has met a member of a release below the `floor`.
+    older_member: OnceLock<String>,
     changed: Event,
 }
 
@@ -141,12 +146,16 @@ impl Cluster {
             strangers: Strangers::default(),
             seeds: Mutex::default(),
             is_superseded: AtomicBool::default(),
+            older_member: OnceLock::new(),
             changed: Event::new(),
             ident,
             process,
             records,
         };
         cluster.follow_decisions(&cluster.decisions());
+        if cluster.others().is_empty() {
+            cluster.reach_floor()?;
+        }
         cluster.begin_admission()?;
         cluster.begin_run()?;
         Ok(cluster)

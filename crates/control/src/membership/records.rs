@@ -23,9 +23,8 @@ pub trait Records: Send + Sync {
     /// Writes to the data engine.
     fn write(&self, batch: &WriteBatch) -> Result<(), String>;
 
-    /// Marks the directory's format with a cluster level, so that older binaries refuse to open the
-    /// directory.
-    fn mark_level(&self, level: u64) -> Result<(), String>;
+    /// Gives the directory the current format, if an older release has created it.
+    fn upgrade_format(&self) -> Result<(), String>;
 
     /// Records in the store's identity that it is admitted.
     fn mark_admitted(&self) -> Result<(), String>;
@@ -37,8 +36,7 @@ pub trait Records: Send + Sync {
     fn write_runs(&self, runs: &RunRecord) -> Result<(), String>;
 }
 
-/// The implementation for engines without a data directory. There is no directory format to mark
-/// with a cluster level.
+/// The implementation for engines without a data directory. They have no format to upgrade.
 impl<E: Engine> Records for Engines<E> {
     fn view(&self) -> &dyn ReadView {
         &self.kv
@@ -51,7 +49,7 @@ impl<E: Engine> Records for Engines<E> {
         written.map_err(|error| error.to_string())
     }
 
-    fn mark_level(&self, _: u64) -> Result<(), String> {
+    fn upgrade_format(&self) -> Result<(), String> {
         Ok(())
     }
 

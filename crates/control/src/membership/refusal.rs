@@ -4,7 +4,7 @@
 //! disk refuses a healthy member with "it knows store 1 with another data directory". Shown as it is, that
 //! text would blame the healthy member. [`Refusal::parse`] therefore extracts who is wrong, and in which way.
 //!
-//! Earlier releases send the same words, so the markers must not change.
+//! Version 0.8.0 sends the same words, so the markers must not change.
 
 pub(super) const REMOVED_MARKER: &str = " was left out of this cluster";
 pub(super) const LOST_MARKER: &str = " lost its data directory";
@@ -72,7 +72,7 @@ impl Refusal {
     }
 
     /// Returns whether a refusal for other flags comes from a member of a cluster that has bootstrapped, and
-    /// may therefore hold data. Releases before 0.8.0 do not say so.
+    /// may therefore hold data.
     #[must_use]
     pub fn is_by_member(reason: &str) -> bool {
         reason.contains(FORMED_MARKER)
@@ -83,7 +83,7 @@ impl Refusal {
 mod tests {
     use super::*;
 
-    /// Checks that the texts with which release 0.7.0 refuses a handshake are still recognized.
+    /// Checks that the texts with which release 0.8.0 refuses a handshake are still recognized.
     #[test]
     fn refusals_of_the_last_release_are_classified() {
         for (reason, expected) in [

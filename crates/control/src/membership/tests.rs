@@ -1,5 +1,6 @@
 //! Tests of membership that need no running store. The simulator tests whole clusters.
 
+mod floor;
 mod witness;
 
 use std::collections::BTreeMap;
@@ -8,7 +9,7 @@ use std::time::Duration;
 
 use strata_proto::metapb::{NodeState, Store};
 use strata_proto::stratapb::{ClusterDecisions, RunRecord, StoreHello, StoreList, StoreRecord};
-use strata_raftstore::KNOWN_LEVEL;
+use strata_raftstore::{FLOOR_LEVEL, KNOWN_LEVEL};
 use strata_scheduler::{REMOVED_STORES_MAX, set_level};
 use strata_storage::bootstrap::{ClusterSpec, read_ident, write_bootstrap};
 use strata_storage::{Engines, Fault, MemEngine, ReadView, WriteBatch};
@@ -100,10 +101,10 @@ fn admission_needs_a_response_from_every_other_store_and_survives_a_restart() {
     connect(&two, &one).unwrap();
     connect(&one, &three).unwrap();
     connect(&one, &three).unwrap();
-    assert_eq!((one.is_admitted(), one.awaited_stores()), (false, vec![2]));
+    assert!(!one.is_admitted() && one.awaited().unwrap().contains("stores [2]"));
     assert!(!start(&engines).is_admitted());
     connect(&one, &two).unwrap();
-    assert_eq!((one.is_admitted(), one.awaited_stores()), (true, vec![]));
+    assert_eq!((one.is_admitted(), one.awaited()), (true, None));
     assert!(start(&engines).is_admitted());
 }
 
@@ -119,8 +120,8 @@ impl Records for FailsOnce {
         self.0.write(batch)
     }
 
-    fn mark_level(&self, level: u64) -> Result<(), String> {
-        self.0.mark_level(level)
+    fn upgrade_format(&self) -> Result<(), String> {
+        self.0.upgrade_format()
     }
 
     fn read_runs(&self) -> Result<RunRecord, String> {
@@ -190,7 +191,7 @@ fn bad_input_handshake_is_refused_if_its_cluster_id_store_id_or_level_is_wrong()
     assert!(refusal(&|h| h.to_store_id = 3).contains("--initial-cluster"));
     assert!(refusal(&|h| h.store_id = 1).contains("not a peer"));
     assert!(refusal(&|h| h.store_id = 5).contains("not a peer"));
-    assert_eq!(refusal(&|h| h.level = 0), "");
+    assert!(refusal(&|h| h.level = FLOOR_LEVEL - 1).contains("level 15"));
     one.merge(&decided(KNOWN_LEVEL, &[3])).unwrap();
     assert_eq!(refusal(&|_| ()), "");
     assert!(refusal(&|h| h.level = 0).contains("level 0"));
@@ -267,7 +268,6 @@ fn decisions_are_persisted_and_never_reverted() {
         one.merge(&remote).unwrap();
         assert_eq!(*one.decisions(), known);
         assert_eq!(*start(&engines).decisions(), known);
-        assert_eq!(one.level_in_use().get(), known.level);
     }
     // Decisions that are already known need no write.
     engines.kv.fail_next(Fault::Write);
@@ -293,7 +293,7 @@ fn decisions_have_no_effect_if_persisting_fails() {
         ..decided(1, &[2])
     };
     one.merge(&remote).unwrap_err();
-    assert_eq!((one.level_in_use().get(), one.client_cluster_id()), (0, 0));
+    assert_eq!((one.decisions().level, one.client_cluster_id()), (0, 0));
     assert!(one.is_member(2));
 }
 

@@ -45,7 +45,7 @@ use strata_proto::metapb::NodeState;
 use strata_proto::stratapb::{
     ClusterDecisions, JoinResponse, StoreHello, StoreIdent, StoreReply, Testimony,
 };
-use strata_raftstore::WITNESS_LEVEL;
+use strata_raftstore::FLOOR_LEVEL;
 
 use super::clones::{boot_of, clone_refusal, is_from};
 use super::decisions::{Standing, check_same_cluster, listed, merge_decisions, standing};
@@ -61,8 +61,7 @@ pub(super) struct HandshakePeer<'a> {
     pub address: &'a str,
     pub level: u64,
     pub decisions: &'a Option<ClusterDecisions>,
-    /// The other store's own runs, and what it has witnessed of other stores. Old releases, which
-    /// record no runs, send none.
+    /// The other store's own runs, and what it has witnessed of other stores.
     pub testimony: &'a Option<Testimony>,
 }
 
@@ -145,10 +144,8 @@ pub(super) fn judge(own: &Knowledge, peer: &HandshakePeer) -> HandshakeVerdict {
     }
     let mut lists = own.heard.iter().flat_map(|heard| &heard.decisions);
     // An unknown peer lists itself as a member, but so does a node that has joined a copy. It therefore
-    // needs other evidence. Below `WITNESS_LEVEL`, stores record no runs and so have none. They then
-    // believe the peer's own list.
+    // needs other evidence.
     if is_unknown
-        && own.decisions.in_use >= WITNESS_LEVEL
         && !lists.any(|list| standing(list, id, peer.incarnation) == Standing::Listed)
         && !is_outdated(own, peer)
     {
@@ -169,11 +166,11 @@ pub(super) fn check_fit(known: &ClusterDecisions, store_id: u64, level: u64) -> 
              cannot come back; join it again with an empty data directory"
         ));
     }
-    if level < known.level {
+    let needed = known.level.max(FLOOR_LEVEL);
+    if level < needed {
         return Err(format!(
-            "store {store_id}{OUTDATED_MARKER} {level}, but the cluster is at {}; \
-             run the same version as the other nodes",
-            known.level
+            "store {store_id}{OUTDATED_MARKER} {level}, but the cluster is at {needed}; \
+             run the same version as the other nodes"
         ));
     }
     Ok(())

@@ -43,7 +43,7 @@ use strata_planted_faults::planted;
 use strata_proto::stratapb::{
     Lineage, Pulse, RunRecord, StoreIdent, StoreRun, Testimony, WitnessedRun,
 };
-use strata_raftstore::{Reverted, WITNESS_LEVEL};
+use strata_raftstore::Reverted;
 
 use super::Cluster;
 
@@ -119,11 +119,10 @@ impl Cluster {
         (runs.iter()).any(|run| run.boot == seen.boot && run.last_step >= seen.last_step)
     }
 
-    /// Returns whether this store records its runs. During an upgrade, a node may be rolled back to a
-    /// release that does not continue them, and they would then miss its work. They therefore begin only
-    /// at a cluster level from which that is no longer possible.
+    /// Returns whether this store records its runs. A data directory below the `floor` may return to a
+    /// release that does not continue them, and they would then miss its work.
     pub(crate) fn records_runs(&self) -> bool {
-        self.level_in_use().get() >= WITNESS_LEVEL && self.reverted().is_none()
+        self.has_reached_floor() && self.reverted().is_none()
     }
 
     /// Loads the record, and adds this process's run. Blocks while that is synced.
@@ -134,7 +133,8 @@ impl Cluster {
         }
         self.book.bar(&record.barred);
         record.barred = self.barred_addresses(&record.barred);
-        if self.records_runs() {
+        // A directory that has runs is from a release that continues them.
+        if self.records_runs() || self.reverted().is_none() && !record.runs.is_empty() {
             record.served = Some(last_served(record.served, &record.runs));
             if record.runs.len() < RUNS_MAX {
                 add_step(&mut record.runs, self.process.boot);
@@ -249,8 +249,7 @@ impl Cluster {
             boot: self.process.boot,
             runs: state.synced.runs.clone(),
             // A removed store may have followed a copy, and witnessed steps that the real members lack.
-            // A member with an earlier release would believe that, and mark itself as reverted. A removed
-            // store therefore accuses nobody.
+            // It therefore accuses nobody.
             seen: seen.filter(|_| !self.is_removed()),
             is_reverted: self.reverted().is_some(),
             known: state.known(),

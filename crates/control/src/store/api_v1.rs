@@ -6,10 +6,7 @@ use std::time::Duration;
 use strata_access::writable_prefixes;
 use strata_keys::{ends_before, range_contains};
 use strata_proto::pdpb::GetRegionRequest;
-use strata_proto::stratapb::{
-    ClusterDecisions, RegionReports, SetApiV1Request, StatusRequest, Version1Use,
-};
-use strata_raftstore::{SPLIT_LEVEL, TRANSACTION_LEVEL};
+use strata_proto::stratapb::{ClusterDecisions, SetApiV1Request, StatusRequest, Version1Use};
 
 use crate::calls::{self, CallError};
 use crate::context::Context;
@@ -21,65 +18,27 @@ const MEASURE_INTERVAL: Duration = Duration::from_secs(2);
 /// Timeout for searching one region for a raw key.
 const SEARCH_TIME: Duration = Duration::from_secs(3);
 
-/// Sets the mode on behalf of an administrator.
+/// Asks region 1 for a mode, and adopts the one that region 1 has chosen.
 pub(crate) async fn set_api_v1(
     locator: &Locator,
     wanted: Version1Use,
     deadline: Duration,
 ) -> Result<(), CallError> {
-    let Context { host, cluster, .. } = &*locator.context;
+    let cluster = &locator.context.cluster;
     if wanted != Version1Use::Undecided && cluster.decisions().v1() == wanted {
         return Ok(());
     }
-    // The mode is permanent, so it must not be set while nodes can still be downgraded.
-    let upgraded = cluster.wait_until(|cluster| cluster.level_in_use().get() >= TRANSACTION_LEVEL);
-    if within(&**host, deadline, upgraded).await.is_none() {
-        return Err(CallError::unavailable(
-            "not all nodes run this version yet: finish the upgrade first",
-        ));
-    }
-    decide_api_v1(locator, wanted, deadline).await
-}
-
-/// Asks region 1 for a mode, and adopts the one that region 1 has chosen.
-pub(crate) async fn decide_api_v1(
-    locator: &Locator,
-    wanted: Version1Use,
-    deadline: Duration,
-) -> Result<(), CallError> {
-    let cluster = &locator.context.cluster;
     let api_v1 = wanted.into();
-    let (result, decided) = if cluster.level_in_use().get() == SPLIT_LEVEL {
-        // At the level of version 0.2.0, older leaders take the request only from a report, and
-        // answer a later one.
-        let known = cluster.decisions();
-        let report = RegionReports {
-            cluster_id: cluster.cluster_id,
-            store_id: cluster.store_id,
-            followed_level: known.level,
-            is_new_cluster: known.is_new_cluster,
-            wished_v1: api_v1,
-            ..RegionReports::default()
-        };
-        let reply = locator.call(calls::Report(report), deadline).await?;
-        (
-            Err(CallError::unavailable("region 1 may not have decided yet")),
-            reply.decisions.map(|decisions| decisions.v1),
-        )
-    } else {
-        match locator
-            .call(calls::SetApiV1(SetApiV1Request { api_v1 }), deadline)
-            .await
-        {
-            Ok(_) => (Ok(()), Some(api_v1)),
-            Err(refusal @ CallError::Invalid(_)) => {
-                let status = locator
-                    .call(calls::Status(StatusRequest {}), deadline)
-                    .await;
-                (Err(refusal), status.ok().and_then(|status| status.api_v1))
-            }
-            Err(error) => return Err(error),
+    let set = locator.call(calls::SetApiV1(SetApiV1Request { api_v1 }), deadline);
+    let (result, decided) = match set.await {
+        Ok(_) => (Ok(()), Some(api_v1)),
+        Err(refusal @ CallError::Invalid(_)) => {
+            let status = locator
+                .call(calls::Status(StatusRequest {}), deadline)
+                .await;
+            (Err(refusal), status.ok().and_then(|status| status.api_v1))
         }
+        Err(error) => return Err(error),
     };
     if let Some(v1) = decided {
         let decisions = ClusterDecisions {

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use slog::{error, warn};
-use strata_raftstore::{Containment, PULSE_LEVEL, voter_sets};
+use strata_raftstore::{Containment, voter_sets};
 
 use crate::context::Context;
 use crate::health::Condition;
@@ -39,8 +39,7 @@ pub(crate) async fn contain_damage(context: &Context, decision: &Mutex<Containme
     };
     error!(context.logger, "a file of the data engine is corrupt or missing"; "reason" => damage);
     context.health.measure(|health, _| health.damaged = true);
-    let has_pulses = context.cluster.level_in_use().get() >= PULSE_LEVEL;
-    let mut is_withdrawn = has_pulses && others_suffice(context, |_| true);
+    let mut is_withdrawn = others_suffice(context, |_| true);
     // Cache the last inputs and result of `others_suffice`, because it visits every region.
     let (mut checked, mut is_enough) = (None, false);
     loop {

@@ -23,7 +23,7 @@ use event_listener::Event;
 use futures::future::join;
 use parking_lot::Mutex;
 use slog::{info, warn};
-use strata_raftstore::{DiskShortage, PULSE_LEVEL, Shortages, SnapshotSpace};
+use strata_raftstore::{DiskShortage, Shortages, SnapshotSpace};
 
 use crate::context::Context;
 use crate::health::PULSE_INTERVAL;
@@ -127,10 +127,7 @@ async fn measure_space(context: &Context, disk: &DiskCondition) {
                 own.free_bytes = free_bytes;
                 own.reserve_bytes = reserve.bytes;
             });
-            // Pause the replicas only if the cluster level enables pulses. Leaders learn of the
-            // pause from pulses, so without pulses they would keep proposing writes that depend on
-            // this store.
-            if floor.bytes > 0 && context.cluster.level_in_use().get() >= PULSE_LEVEL {
+            if floor.bytes > 0 {
                 host.send(StoreInput::SnapshotSpace(SnapshotSpace {
                     above_reserve: reserve.above(free_bytes),
                     above_floor: floor.above(free_bytes),

@@ -22,7 +22,7 @@ use strata_raftstore::{LocalRegion, Request, RequestBody, RequestHeader, SYSTEM_
 use strata_scheduler::{is_near, spread_leaders};
 
 use crate::context::Context;
-use crate::health::{Condition, fallback};
+use crate::health::Condition;
 use crate::host::within;
 
 /// Delay before checking the health of the other stores. If the whole cluster is being stopped, the
@@ -90,7 +90,8 @@ async fn is_serving(Context { host, health, .. }: &Context, id: u64, time: Durat
     let began = host.now();
     loop {
         match health.has_echoed(id, began) {
-            None => return fallback::is_serving(&**host, id, time).await,
+            // The store has sent this process no pulse yet.
+            None => return host.is_serving(id, time).await,
             Some(true) => return health.impairment(id) < Condition::Damaged,
             Some(false) if host.now() >= began + time || health.refuses(id) => return false,
             Some(false) => host.sleep(HEALTH_CHECK_POLL).await,
@@ -101,8 +102,6 @@ async fn is_serving(Context { host, health, .. }: &Context, id: u64, time: Durat
 /// The result of a pass over this store's leaders.
 #[derive(Default)]
 pub(super) struct Pass {
-    /// The stores that took over at least one region.
-    pub(super) new_leaders: BTreeSet<u64>,
     /// Whether time ran out before all leaders had moved, although transfers were succeeding.
     pub(super) is_cut_short: bool,
 }
@@ -149,7 +148,6 @@ pub(super) async fn transfer_leaders(
             .buffer_unordered(CONCURRENT_TRANSFERS);
         while let Some(target) = transfers.next().await {
             moved += usize::from(target.is_some());
-            pass.new_leaders.extend(target);
         }
     };
     let logger = &context.logger;

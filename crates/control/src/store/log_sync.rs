@@ -11,11 +11,8 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use slog::{info, warn};
-use strata_raftstore::LocalRegion;
 
-use super::evacuation::transfer_leaders;
 use crate::context::Context;
-use crate::health::fallback::BlindPass;
 use crate::health::{HANGING_SYNC, SLOW_SYNC};
 use crate::host::Observation;
 
@@ -30,8 +27,6 @@ const SYNCS_MIN: u64 = 5;
 /// The store becomes impaired after this many slow samples with no fast sample between them. It
 /// recovers after [`SAMPLES`] fast ones.
 const IMPAIRING_SAMPLES: usize = 6;
-/// Timeout for the leader transfers.
-const TRANSFER_TIME: Duration = Duration::from_secs(3);
 
 /// Tracks the oldest sync in progress, which is either a Raft log sync or a probe.
 #[derive(Default)]
@@ -96,27 +91,10 @@ pub(crate) async fn watch_log_syncs(context: &Context, pending: &PendingSync) {
             Some(SyncEvent::Hangs) => {
                 warn!(logger, "the disk is unresponsive: transferring leadership to other nodes";
                     "sync_ms" => in_flight.as_millis() as u64, "folder" => dir);
-                // During a shutdown, skip these transfers, because the shutdown moves all leaders
-                // anyway.
-                if !context.is_leaving() {
-                    transfer_stuck_leaders(context).await;
-                }
             }
             None => {}
         }
         host.sleep(SAMPLE_INTERVAL).await;
-    }
-}
-
-/// Runs the passes that the cluster's level needs, if any.
-async fn transfer_stuck_leaders(context: &Context) {
-    let end = context.now() + TRANSFER_TIME;
-    let level = context.cluster.level_in_use().get();
-    let mut next = BlindPass::first(level, context.cluster.others());
-    while let Some(pass) = next {
-        let selected = |local: &LocalRegion| pass.selects(local);
-        let moved = transfer_leaders(context, &pass.targets, selected, end).await;
-        next = pass.successor(moved.new_leaders);
     }
 }
 

@@ -17,7 +17,7 @@ mod splitter;
 mod throttle;
 mod wall_clocks;
 
-pub(crate) use api_v1::{decide_api_v1, measure_raw_data, raw_v1_bytes, set_api_v1};
+pub(crate) use api_v1::{measure_raw_data, raw_v1_bytes, set_api_v1};
 pub(crate) use checksums::Checksums;
 pub(crate) use damage::contain_damage;
 pub use disk::space_floor;

@@ -1,6 +1,6 @@
 //! Drives the rounds of [`Health`](crate::health::Health).
 
-use strata_raftstore::{Liveness, SLEEP_LEVEL, Traffic};
+use strata_raftstore::{Liveness, Traffic};
 
 use super::WallClocks;
 use crate::context::Context;
@@ -26,10 +26,8 @@ pub(crate) async fn watch_health(
     let (mut counted, mut backlog) = (host.traffic_bytes(), 0);
     let mut traffic = Traffic::default();
     loop {
-        let level = cluster.level_in_use().get();
         let pulses = health.round(&Round {
             now: host.now(),
-            level,
             others: &cluster.others(),
             active: &cluster.active_others(),
             is_reverted: cluster.reverted().is_some(),
@@ -51,7 +49,7 @@ pub(crate) async fn watch_health(
             pulse.cluster_ms = cluster_ms;
             host.send_pulse(store_id, pulse);
         }
-        let liveness = health.liveness(host.now(), level >= SLEEP_LEVEL);
+        let liveness = health.liveness(host.now());
         if liveness != known {
             known = liveness.clone();
             host.send(StoreInput::Liveness(liveness));

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use strata_proto::pdpb::StoreStats;
 use strata_proto::stratapb::{RegionReports, RegionReportsReply, StoreCondition};
-use strata_raftstore::{RegionsStamp, Request, RequestHeader, SLEEP_LEVEL};
+use strata_raftstore::{RegionsStamp, Request, RequestHeader};
 use strata_scheduler::Action;
 
 use super::disk::DiskCondition;
@@ -108,7 +108,8 @@ impl Reporter<'_> {
             disk_slow: context.health.own().disk_slow,
             refuses_leaders: impairment > Condition::SlowLink,
             has_bad_links: impairment == Condition::SlowLink,
-            regions_sleep: cluster.level_in_use().get() >= SLEEP_LEVEL,
+            // A scheduler of version 0.8.0 reads this.
+            regions_sleep: true,
             spare_bytes: match self.disk.is_short() {
                 true => 0,
                 false => (usage.free_bytes).saturating_sub(context.options.reserve_bytes),
@@ -152,8 +153,7 @@ impl Reporter<'_> {
         let reply = sent.await.ok();
         context.cluster.on_report(context.now(), reply.is_some());
         let reply = reply?;
-        // A leader that runs version 0.1.0 sends no decisions.
-        let decisions = reply.decisions.clone().unwrap_or_default();
+        let decisions = reply.decisions.clone()?;
         if decisions != *context.cluster.decisions() {
             context.adopt(decisions).await.ok()?;
         }

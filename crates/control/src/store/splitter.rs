@@ -13,7 +13,7 @@ use strata_proto::stratapb::Version1Use;
 use strata_raftstore::{Error, MAX_SPLIT_KEYS, RequestHeader, SAMPLED_EVERY, SplitCause};
 use strata_scheduler::{IdBlock, Split, SplitStep, keep_until_ms};
 
-use super::api_v1::{are_all_prefixes_raw, decide_api_v1};
+use super::api_v1::{are_all_prefixes_raw, set_api_v1};
 use super::reports::StoreReports;
 use crate::calls;
 use crate::context::Context;
@@ -93,7 +93,7 @@ impl Splitter {
                 SplitStep::RequestRawKeys(pause) => {
                     // The next step reports a refusal or a timeout.
                     let decided =
-                        decide_api_v1(&self.locator, Version1Use::Raw, split.header().deadline);
+                        set_api_v1(&self.locator, Version1Use::Raw, split.header().deadline);
                     if decided.await.is_err() {
                         context.host.sleep(pause).await;
                     }

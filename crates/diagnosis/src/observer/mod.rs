@@ -50,8 +50,6 @@ pub struct KnownNode {
     pub received_at: Option<Duration>,
     /// The node's health.
     pub verdict: Verdict,
-    /// True if the node runs a version that does not support summaries.
-    is_outdated: bool,
 }
 
 impl KnownNode {
@@ -141,7 +139,6 @@ impl Observer {
         }
         known.refused = None;
         known.summary = Some(summary);
-        known.is_outdated = false;
         known.received_at = Some(now);
     }
 
@@ -156,11 +153,6 @@ impl Observer {
         if let Some(known) = nodes.find(|known| Some(&known.address) == address) {
             known.refused = Some(summary);
         }
-    }
-
-    /// Records that a node's version does not support summaries.
-    pub fn on_outdated(&mut self, store_id: u64) {
-        self.nodes.entry(store_id).or_default().is_outdated = true;
     }
 
     /// Updates the list of nodes, the findings and the events. Call this at least once a second.
@@ -183,9 +175,8 @@ impl Observer {
                 known.verdict.mark_reverted(*id);
             }
         }
-        let is_known = |known: &KnownNode| {
-            known.received_at.is_some() || known.is_outdated || known.verdict.condition().is_down()
-        };
+        let is_known =
+            |known: &KnownNode| known.received_at.is_some() || known.verdict.condition().is_down();
         self.is_ready |= now >= self.started + SUMMARY_LIFETIME
             || !self.nodes.is_empty() && self.nodes.values().all(is_known);
         let found = findings(
@@ -229,10 +220,7 @@ impl Observer {
             // Drop groups that include a removed store. They are outdated, because their regions
             // have moved.
             groups.retain(|group| group.voters.iter().all(|id| self.nodes.contains_key(id)));
-            let build = || match known.is_outdated {
-                true => Some("an earlier version".to_owned()),
-                false => known.summary.as_ref().map(|summary| summary.build.clone()),
-            };
+            let build = || known.summary.as_ref().map(|summary| summary.build.clone());
             // If a node is alive but has no recent summary, only its build is known.
             let substitute = || {
                 known.is_responsive().then(|| NodeSummary {
@@ -349,9 +337,9 @@ impl Observer {
                 .values()
                 .filter(|node| node.is_responsive())
                 .count(),
-            healthy: Some(self.findings.iter().all(is_harmless)),
+            healthy: self.findings.iter().all(is_harmless),
             findings: self.findings.iter().cloned().map(Into::into).collect(),
-            verdicts: Some(self.nodes.iter().map(verdict).collect()),
+            verdicts: self.nodes.iter().map(verdict).collect(),
             ..WhyPage::default()
         }
     }

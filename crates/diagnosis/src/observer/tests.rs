@@ -94,17 +94,6 @@ fn quick_restart_is_shown_at_once_but_raises_no_alert() {
 }
 
 #[test]
-fn node_is_reported_as_an_older_version_only_if_it_rejects_summaries() {
-    let mut state = Observer::new(1, Duration::ZERO, &[]);
-    run(&mut state, 0..30, &[1, 2], &[]);
-    assert_eq!(kinds(&state), []);
-    state.on_outdated(3);
-    run(&mut state, 30..60, &[1, 2], &[]);
-    assert_eq!(kinds(&state), [Kind::BuildsDiffer]);
-    assert!(state.findings[0].cause.contains("3: an earlier version"));
-}
-
-#[test]
 fn isolated_node_does_not_report_other_nodes_as_failed() {
     let mut state = Observer::new(1, Duration::ZERO, &[]);
     let isolated = [

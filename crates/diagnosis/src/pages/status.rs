@@ -16,11 +16,10 @@ pub struct StatusPage {
     pub cluster_id: Option<u64>,
     /// The node's advertised address.
     pub address: String,
-    /// The addresses of the cluster's stores, by ID. Nodes of the first release do not send this
-    /// field.
+    /// The addresses of the cluster's stores, by ID.
     pub members: BTreeMap<u64, String>,
-    /// The removed stores. Absent before version 0.3.0.
-    pub removed: Option<Vec<u64>>,
+    /// The removed stores.
+    pub removed: Vec<u64>,
     /// The version of the node's store list, if it has one.
     pub store_list_version: Option<u64>,
     /// The version of the binary.
@@ -86,7 +85,7 @@ impl StatusPage {
             cluster_id: is_formed.then(|| cluster.client_cluster_id()),
             address,
             members,
-            removed: Some(decisions.left_out.clone()),
+            removed: decisions.left_out.clone(),
             store_list_version: decisions.stores.as_ref().map(|list| list.version),
             level: cluster.level_in_use().get(),
             admitted: Some(cluster.is_admitted()),

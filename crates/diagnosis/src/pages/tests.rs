@@ -1,4 +1,4 @@
-//! Pages of older and newer releases, as the command line reads them.
+//! Pages of newer releases, as the command line reads them.
 
 use serde_json::{Value, json};
 
@@ -11,24 +11,6 @@ fn finding(kind: &str) -> Value {
         "kind": kind, "store_id": null, "notice": "n", "cause": "c", "help": "h",
         "regions": [4], "since_ms": 5,
     })
-}
-
-#[test]
-fn diagnosis_of_an_older_version_gains_no_fields() {
-    let sent = json!({
-        "store_id": 1, "known": true, "nodes": 3, "answering": 2,
-        "findings": [finding("node-silent")],
-    });
-    let page: WhyPage = serde_json::from_value(sent.clone()).unwrap();
-    assert_eq!(json!(page), sent);
-    assert!(page.unknown.is_empty());
-    let known = page.findings[0].known().unwrap();
-    // An older node sends no remedy, and its page is printed again without one. But when the
-    // command line interprets the finding, it supplies the usual remedy for that kind.
-    let mut expected = finding("node-silent");
-    expected["remedy"] = json!({ "kind": "start", "store_id": null, "commands": [] });
-    assert_eq!(json!(known), expected);
-    assert_eq!(json!(FindingEntry::from(known)), expected);
 }
 
 #[test]
@@ -47,8 +29,8 @@ fn diagnosis_of_a_newer_version_keeps_unknown_kinds_and_fields() {
     assert_eq!(json!(page), sent);
     let kinds = Vec::from_iter(page.findings.iter().map(FindingEntry::known_kind));
     assert_eq!(kinds, [None, Some(Kind::DiskSlow)]);
-    assert_eq!(page.healthy, Some(false));
-    assert_eq!(page.verdicts.unwrap()[&10].report.age_ms, 6);
+    assert!(!page.healthy);
+    assert_eq!(page.verdicts[&10].report.age_ms, 6);
 }
 
 #[test]
@@ -67,6 +49,6 @@ fn status_keeps_its_released_keys_and_may_lack_any() {
 
     let other = json!({ "store_id": 1, "disk": { "used_bytes": 1 }, "new": 1 });
     let page: StatusPage = serde_json::from_value(other).unwrap();
-    assert_eq!(page.removed, None);
+    assert!(page.removed.is_empty());
     assert!(page.members.is_empty() && page.connectivity.is_none());
 }

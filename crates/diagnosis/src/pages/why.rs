@@ -22,14 +22,12 @@ pub struct WhyPage {
     pub nodes: usize,
     /// Number of nodes that respond.
     pub answering: usize,
-    /// Whether all findings are tolerable. Absent before version 0.5.0.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub healthy: Option<bool>,
+    /// Whether all findings are tolerable.
+    pub healthy: bool,
     /// The findings. The first is the one to act on first.
     pub findings: Vec<FindingEntry>,
-    /// The verdicts by store ID. Absent before version 0.5.0.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub verdicts: Option<BTreeMap<u64, VerdictEntry>>,
+    /// The verdicts by store ID.
+    pub verdicts: BTreeMap<u64, VerdictEntry>,
     /// The fields of newer versions.
     #[serde(flatten)]
     pub unknown: Unknown,
@@ -45,7 +43,7 @@ impl WhyPage {
     }
 }
 
-/// A store's health verdict in a page, which an older or a newer release may have written.
+/// A store's health verdict in a page, which a newer release may have written.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct VerdictEntry {
     /// The fields that this version knows.
@@ -90,7 +88,7 @@ impl Default for AnyKind {
     }
 }
 
-/// A [`Finding`] in a page, which an older or a newer release may have written.
+/// A [`Finding`] in a page, which a newer release may have written.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct FindingEntry {
@@ -104,7 +102,7 @@ pub struct FindingEntry {
     pub cause: String,
     /// See [`Finding::help`].
     pub help: String,
-    /// See [`Finding::remedy`]. Absent before version 0.8.0.
+    /// See [`Finding::remedy`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub remedy: Option<Remedy>,
     /// See [`Finding::caused_by`].

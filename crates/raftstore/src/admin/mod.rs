@@ -110,14 +110,7 @@ pub(crate) fn check_admin_form(
         RequestBody::Split { keys, .. } => {
             split::region::check_split_form(options, region_id, keys)
         }
-        RequestBody::Merge(command) => {
-            merge::propose::check_merge_form(options, region_id, command)
-        }
-        RequestBody::Checkpoint { .. }
-            if options.cluster_level.get() < crate::level::VERIFY_LEVEL =>
-        {
-            Err(InvalidRequest::CheckpointsNotYet.into())
-        }
+        RequestBody::Merge(command) => merge::propose::check_merge_form(region_id, command),
         RequestBody::Checkpoint { .. } => Ok(()),
         _ => unreachable!("not an admin request: {body:?}"),
     }
@@ -156,12 +149,7 @@ impl<E: Engine> Peer<E> {
             } => {
                 let mut split = split::region::prepare_split(&self.region, keys, ids.clone())
                     .map_err(|cause| InvalidRequest::Split { region_id, cause })?;
-                // Set `strata_keep_until_ms` only if all stores support merges. Older releases
-                // would ignore the field, so their region records would differ from those of other
-                // replicas.
-                if context.options.cluster_level.get() >= crate::level::MERGE_LEVEL {
-                    split.strata_keep_until_ms = *keep_until_ms;
-                }
+                split.strata_keep_until_ms = *keep_until_ms;
                 AdminCommand::Split(split)
             }
             _ => unreachable!("not an admin request: {body:?}"),

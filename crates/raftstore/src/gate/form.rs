@@ -8,7 +8,6 @@ use strata_storage::{keys, raw_value};
 
 use crate::admin::check_admin_form;
 use crate::error::{Error, InvalidRequest};
-use crate::level::{COUNTER_LEVEL, EMPTY_KEY_LEVEL, RESTORE_LEVEL, TRANSACTION_LEVEL};
 use crate::local_regions::SYSTEM_REGION_ID;
 use crate::options::StoreOptions;
 use crate::request::limits::attached_bytes;
@@ -37,9 +36,6 @@ pub(crate) fn check_form(
         RequestBody::Snapshot => refuse_system(of_system, header).map(|()| 0),
         RequestBody::Changes(changes) => {
             refuse_system(of_system, header)?;
-            if options.cluster_level.get() < TRANSACTION_LEVEL {
-                return Err(InvalidRequest::TransactionsNotYet.into());
-            }
             let bytes = command_bytes(&changes.command);
             check_entry_size(options, header.region_id, bytes).map(|()| bytes)
         }
@@ -69,11 +65,11 @@ fn refuse_system(of_system: bool, header: &RequestHeader) -> Result<(), Error> {
 fn check_read(options: &StoreOptions, command: &ReadCommand) -> Result<(), InvalidRequest> {
     match command {
         ReadCommand::Get { space, key } | ReadCommand::Ttl { space, key } => {
-            check_read_key(options, *space, key)
+            check_key(options, *space, key)
         }
         ReadCommand::BatchGet { space, keys } => keys
             .iter()
-            .try_for_each(|key| check_read_key(options, *space, key)),
+            .try_for_each(|key| check_key(options, *space, key)),
         ReadCommand::Scan {
             start,
             end,
@@ -166,15 +162,9 @@ fn check_command(options: &StoreOptions, command: &DataCommand) -> Result<(), In
             check_ttl(cas.ttl_seconds)
         }
         Some(Body::Append(append)) => check_key(options, append.space(), &append.key),
-        Some(Body::Add(_)) if options.cluster_level.get() < COUNTER_LEVEL => {
-            Err(InvalidRequest::CountersNotYet)
-        }
         Some(Body::Add(add)) => {
             check_key(options, add.space(), &add.key)?;
             check_ttl(add.ttl_seconds)
-        }
-        Some(Body::Load(_)) if options.cluster_level.get() < RESTORE_LEVEL => {
-            Err(InvalidRequest::BackupsNotYet)
         }
         Some(Body::Load(load)) => load
             .pairs
@@ -214,24 +204,7 @@ fn check_ttl(seconds: u64) -> Result<(), InvalidRequest> {
     Ok(())
 }
 
-/// Validates the key of a write. The empty key is refused until the cluster level guarantees that
-/// all stores can apply such writes.
-///
-/// Reads of the empty key are always allowed. Clients use such a read to test whether a peer leads
-/// the first region. If the read failed validation, a client would wrongly conclude that the peer
-/// is the leader.
 fn check_key(options: &StoreOptions, space: RawSpace, key: &Bytes) -> Result<(), InvalidRequest> {
-    if key.is_empty() && options.cluster_level.get() < EMPTY_KEY_LEVEL {
-        return Err(InvalidRequest::EmptyKey);
-    }
-    check_read_key(options, space, key)
-}
-
-fn check_read_key(
-    options: &StoreOptions,
-    space: RawSpace,
-    key: &Bytes,
-) -> Result<(), InvalidRequest> {
     if key.len() > options.max_key_bytes {
         return Err(InvalidRequest::KeyTooLarge {
             bytes: key.len(),

@@ -502,7 +502,7 @@ impl<E: Engine> Peer<E> {
         }
     }
 
-    /// Sends a [`wake_up`] if the cluster level supports wake-ups.
+    /// Sends a [`wake_up`], once this store knows its boot number.
     pub(crate) fn send_wake_up(&self, context: &mut StepContext<'_>, to: metapb::Peer) {
         let mut message = wake_up(self.region.id, self.peer, to);
         message.region_epoch = self.region.region_epoch;

@@ -5,7 +5,6 @@
 
 use strata_proto::stratapb::{DataCommand, data_command::Body};
 
-use crate::level::SPLIT_LEVEL;
 use crate::options::StoreOptions;
 
 /// A region's sessions retain their responses. This is the limit on the total size of those
@@ -22,17 +21,10 @@ const SESSION_LIMITS_BYTES_MAX: usize = 1 + 10 + 2;
 
 /// Writes the leader's limits into commands that are about to be proposed.
 pub(crate) fn attach_limits(commands: &mut [DataCommand], options: &StoreOptions) {
-    let bounds_responses = options.cluster_level.get() >= SPLIT_LEVEL;
     for command in commands {
         if let Some(operation) = &mut command.session {
-            // Always overwrite the client's value. Use 0 (no limit) while some stores may run an
-            // older version, which ignores this field. With a limit, old and new replicas would
-            // evict different sessions.
-            operation.max_answers_bytes = if bounds_responses {
-                MAX_RESPONSES_BYTES
-            } else {
-                0
-            };
+            // Always overwrite the client's value.
+            operation.max_answers_bytes = MAX_RESPONSES_BYTES;
         }
         match &mut command.body {
             Some(Body::OpenSession(open)) => {
@@ -84,8 +76,6 @@ mod tests {
     use prost::Message as _;
     use strata_proto::stratapb::{AppendCommand, OpenSessionCommand, SessionOperation};
 
-    use crate::level::ClusterLevel;
-
     use super::*;
 
     #[test]
@@ -94,7 +84,6 @@ mod tests {
             session_ttl: std::time::Duration::MAX,
             max_sessions_per_region: u32::MAX,
             max_entry_bytes: usize::MAX,
-            cluster_level: ClusterLevel::new(SPLIT_LEVEL),
             ..StoreOptions::default()
         };
         let long = AppendCommand {

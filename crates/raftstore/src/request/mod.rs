@@ -101,8 +101,7 @@ pub enum RequestBody {
         /// [`split_ids`](crate::split_ids) returns how many are needed.
         ids: std::ops::Range<u64>,
         /// The new boundaries are protected from automatic merges until this time, in milliseconds
-        /// since 1970. The field is ignored while the cluster level is below
-        /// [`MERGE_LEVEL`](crate::MERGE_LEVEL).
+        /// since 1970.
         keep_until_ms: u64,
     },
     /// Executes one step of a merge, as an entry in the log of the source or the target. Response:

@@ -6,19 +6,16 @@ use strata_proto::eraftpb::Entry;
 use strata_proto::stratapb::DataCommand;
 
 use super::*;
-use crate::level::FRAGMENT_LEVEL;
 
 const MIB: usize = 1 << 20;
 
-fn queue(level: u64) -> SendQueue {
-    let mut queue = SendQueue::new(QueueLimits {
+fn queue() -> SendQueue {
+    SendQueue::new(QueueLimits {
         messages: 100,
         bytes: 4 * MIB,
         frame_bytes: MIB,
         message_bytes: 8 * MIB,
-    });
-    queue.connect(level);
-    queue
+    })
 }
 
 fn message(kind: MessageType, region_id: u64, index: u64, bytes: usize) -> RaftMessage {
@@ -80,7 +77,7 @@ impl Receiver {
 
 #[test]
 fn small_messages_pass_large_appends_and_regions_take_turns() {
-    let (mut queue, mut receiver) = (queue(FRAGMENT_LEVEL), Receiver::default());
+    let (mut queue, mut receiver) = (queue(), Receiver::default());
     for (region_id, index) in [(1, 1), (1, 2), (2, 1)] {
         assert!(queue.push(append(region_id, index, MIB)));
     }
@@ -100,7 +97,7 @@ fn appends_that_delay_a_small_write_get_most_turns() {
     let urgent = "222222212222222122122122211";
     let fair = "121212121212222222222222222";
     for (commit, writes, regions) in [(0, 1, urgent), (21, 1, fair), (0, 0, fair)] {
-        let mut queue = queue(FRAGMENT_LEVEL);
+        let mut queue = queue();
         for (region_id, count) in [(1, 6), (2, 20)] {
             assert!((0..count).all(|index| queue.push(append(region_id, index, MIB / 8))));
         }
@@ -124,15 +121,8 @@ fn appends_that_delay_a_small_write_get_most_turns() {
 }
 
 #[test]
-fn older_store_gets_no_fragments() {
-    let mut queue = queue(FRAGMENT_LEVEL - 1);
-    queue.push(append(1, 1, MIB));
-    assert!(queue.take().fragment.unwrap().is_last);
-}
-
-#[test]
 fn full_queue_drops_only_bulk_data_and_its_successors() {
-    let mut queue = queue(FRAGMENT_LEVEL);
+    let mut queue = queue();
     assert!(
         !queue.push(append(1, 1, 8 * MIB)),
         "the receiver would reject it"
@@ -153,7 +143,7 @@ fn full_queue_drops_only_bulk_data_and_its_successors() {
 
 #[test]
 fn quantum_follows_the_throughput() {
-    let mut queue = queue(FRAGMENT_LEVEL);
+    let mut queue = queue();
     queue.push(append(1, 1, 5 * MIB));
     Receiver::default().drain(&mut queue);
     for (kib, follows_bulk) in [(512, true), (32, false)] {
@@ -172,8 +162,7 @@ fn quantum_follows_the_throughput() {
 fn accepted_appends_arrive_in_their_regions_order() {
     for seed in 0..50 {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
-        let (mut queue, mut receiver, mut sent) =
-            (queue(FRAGMENT_LEVEL), Receiver::default(), Vec::new());
+        let (mut queue, mut receiver, mut sent) = (queue(), Receiver::default(), Vec::new());
         for index in 0..500 {
             let (region_id, bytes) = (rng.random_range(1..5), 1 << rng.random_range(0..21));
             match rng.random_range(0..20) {

@@ -8,8 +8,7 @@ use strata_proto::stratapb::{
     DataCommand, OpenSessionCommand, RawSpace, SessionOperation, data_command::Body,
 };
 use strata_raftstore::{
-    ClusterLevel, EMPTY_KEY_LEVEL, Error, InvalidRequest, ReadCommand, RegionResponse, RequestBody,
-    StoreOptions,
+    Error, InvalidRequest, ReadCommand, RegionResponse, RequestBody, StoreOptions,
 };
 
 #[test]
@@ -291,13 +290,6 @@ fn malformed_requests_are_refused_as_invalid() {
         Error::Invalid(reason) => reason,
         other => panic!("{other:?}"),
     };
-    for body in [
-        write(&[("", Some("1"), 0)]),
-        write(&[("", None, 0)]),
-        RequestBody::Write(vec![cas("", None, None)]),
-    ] {
-        assert_eq!(refuse(body), InvalidRequest::EmptyKey);
-    }
     let long = "k".repeat(8193);
     let too_large = InvalidRequest::KeyTooLarge {
         bytes: 8193,
@@ -512,21 +504,9 @@ fn bad_input_ttl_that_would_overflow_is_refused() {
     assert_eq!(cluster.get("a").as_deref(), Some("1"));
 }
 
-/// The empty key is writable only once all stores support it. Stores of the first release refuse to
-/// apply such a write, so their replicas would diverge.
 #[test]
-fn empty_key_is_writable_only_after_the_cluster_level_is_raised() {
-    let level = ClusterLevel::default();
-    let options = StoreOptions {
-        cluster_level: level.clone(),
-        ..StoreOptions::default()
-    };
-    let mut cluster = Cluster::new(3, options);
-    cluster.elect_all();
-    let refusal = refused(cluster.put("", "early"));
-    assert_eq!(refusal, Error::Invalid(InvalidRequest::EmptyKey));
-    assert_eq!(cluster.get(""), None);
-    level.raise(EMPTY_KEY_LEVEL);
+fn empty_key_is_an_ordinary_key() {
+    let mut cluster = elected(3);
     cluster.put("", "first").unwrap();
     cluster.put("a", "second").unwrap();
     assert_eq!(cluster.get("").as_deref(), Some("first"));

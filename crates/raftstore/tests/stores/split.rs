@@ -175,15 +175,6 @@ fn bad_input_invalid_split_requests_are_refused() {
     assert_eq!(after.generation, before.generation);
 }
 
-#[test]
-fn split_is_refused_while_the_cluster_level_is_too_low() {
-    let mut cluster = elected(1);
-    let region_id = cluster.region_of(b"d");
-    let error = refused(cluster.call(region_id, at(&["d"], IDS)));
-    let cause = SplitError::NotYet;
-    assert_eq!(error, InvalidRequest::Split { region_id, cause }.into());
-}
-
 /// Writes that arrive after the split request wait for the split. Each is then either executed, or
 /// refused without effect. No write is lost, and no region executes a write to a key that it no
 /// longer owns.

@@ -6,11 +6,9 @@ use bytes::Bytes;
 use strata_proto::metapb::Region;
 use strata_proto::pdpb::RegionHeartbeatRequest;
 use strata_proto::stratapb::{MergeRegionRequest, MergeRegionResponse, StalePeer};
-use strata_raftstore::MERGE_LEVEL;
 use strata_storage::bootstrap::is_fixed_boundary;
 
 use super::{ChangeRefused, LeaderState};
-use crate::level::{is_removed_store, level_of};
 use crate::records::SYSTEM_REGION_ID;
 use crate::schedule::Settings;
 
@@ -94,7 +92,6 @@ impl LeaderState {
             (None, None) => "the merge to start".to_owned(),
             (None, Some(_)) => {
                 self.list_to_change(now)?;
-                self.check_merge_level(now)?;
                 (self.schedule.start_merge(now, settings, &self.cluster, id))
                     .map_err(|why| refused(&why))?
             }
@@ -104,25 +101,6 @@ impl LeaderState {
             end_key,
             region,
         })
-    }
-
-    pub(super) fn check_merge_level(&self, now: Duration) -> Result<(), ChangeRefused> {
-        if self.schedule.merges.is_supported {
-            return Ok(());
-        }
-        let mut members = self
-            .stores()
-            .values()
-            .filter(|store| !is_removed_store(store));
-        let blocking = members.find(|store| {
-            level_of(store) < MERGE_LEVEL || self.cluster.reports.is_silent(now, store.id)
-        });
-        Err(blocking.map_or(ChangeRefused::Busy, |store| {
-            ChangeRefused::Invalid(format!(
-                "merges need cluster level {MERGE_LEVEL}: run this version on store {} at {}",
-                store.id, store.address
-            ))
-        }))
     }
 
     /// Returns whether a report is outdated because its region has been absorbed and is no longer

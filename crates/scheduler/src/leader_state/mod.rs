@@ -15,8 +15,7 @@
 //! Invariants
 //! * A region or store has at most one update in flight.
 //! * Regions that are reported together are replicated in one update, up to a limit. All parts of a
-//!   split are therefore in the same update, provided that all stores support the multi-region
-//!   command.
+//!   split are therefore in the same update.
 
 mod forget_store;
 mod merges;
@@ -38,7 +37,7 @@ use strata_proto::pdpb::RegionHeartbeatRequest;
 use strata_proto::stratapb::{
     ClusterDecisions, RegionCounts, RegionReports, RegionReportsReply, StalePeer, Version1Use,
 };
-use strata_raftstore::{MEMBERSHIP_LEVEL, MERGE_LEVEL, SPLIT_LEVEL};
+use strata_raftstore::FLOOR_LEVEL;
 
 use crate::census::Census;
 use crate::cluster_state::ClusterState;
@@ -53,7 +52,7 @@ use crate::schedule::{Relapses, Schedule, Settings};
 use crate::store_files::StoreFiles;
 use crate::stores::Stores;
 use crate::update::Update;
-use region_writes::batch_size;
+use region_writes::REGIONS_IN_UPDATE;
 
 pub use forget_store::{ForgetRefused, REMOVED_STORES_MAX};
 pub use replace_store::{Integrity, Replacement};
@@ -168,7 +167,7 @@ impl LeaderState {
         members: impl IntoIterator<Item = u64>,
         known: &ClusterDecisions,
     ) -> ReportOutcome {
-        let (store_id, requested_v1) = (message.store_id, message.wished_v1());
+        let store_id = message.store_id;
         let inquiries = message.regions.iter();
         let mut reply = RegionReportsReply {
             stale_peers: inquiries
@@ -260,11 +259,8 @@ impl LeaderState {
             }
         }
         let decisions = self.decisions(members, known);
-        let changed = changed.chunks(batch_size(decisions.in_use));
+        let changed = changed.chunks(REGIONS_IN_UPDATE);
         updates.extend(changed.map(|regions| Update::Regions(regions.to_vec())));
-        if decisions.in_use >= SPLIT_LEVEL {
-            updates.extend(self.decide_v1(requested_v1));
-        }
         ReportOutcome {
             fresh,
             updates,
@@ -321,8 +317,8 @@ impl LeaderState {
     ) -> Vec<Update> {
         self.cluster.system = Some(system);
         self.expire_verifications(now);
-        self.schedule.merges.is_supported = known.in_use >= MERGE_LEVEL;
-        let may_list = known.in_use >= MEMBERSHIP_LEVEL
+        // The first list must include every store. A level in use shows that each has a record.
+        let may_list = (self.cluster.stores.has_list() || known.in_use >= FLOOR_LEVEL)
             && self.writing_stores.is_empty()
             && self.leaving.is_empty();
         let ids = self.schedule.is_due(now).then(|| {
@@ -330,7 +326,7 @@ impl LeaderState {
             self.schedule.run_round(now, settings, &self.cluster)
         });
         let list = may_list.then(|| self.maintain_stores(now, settings, known));
-        let retries = self.retry_regions(now, known.in_use);
+        let retries = self.retry_regions(now);
         ids.into_iter()
             .chain(list)
             .flatten()

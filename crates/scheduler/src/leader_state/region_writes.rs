@@ -3,14 +3,13 @@
 use std::time::Duration;
 
 use strata_proto::metapb::Region;
-use strata_raftstore::SPLIT_LEVEL;
 
 use super::LeaderState;
 use crate::directory::{ReportRefused, ReportVerdict};
 use crate::update::Update;
 
 /// Maximum number of regions in one update.
-const REGIONS_IN_UPDATE: usize = 256;
+pub(super) const REGIONS_IN_UPDATE: usize = 256;
 /// Maximum number of regions whose failed updates are retried in one round. Rounds are
 /// `RETRY_PAUSE` apart.
 const REGIONS_IN_RETRY: usize = 4 * REGIONS_IN_UPDATE;
@@ -18,14 +17,14 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 impl LeaderState {
     /// Returns the updates for regions whose last update has failed.
-    pub(super) fn retry_regions(&mut self, now: Duration, in_use: u64) -> Vec<Update> {
+    pub(super) fn retry_regions(&mut self, now: Duration) -> Vec<Update> {
         if now < self.retry_at || self.unwritten.is_empty() {
             return Vec::new();
         }
         self.retry_at = now + RETRY_PAUSE;
         let ids = std::iter::from_fn(|| self.unwritten.pop_first()).take(REGIONS_IN_RETRY);
         let ids = Vec::from_iter(ids);
-        let batches = ids.chunks(batch_size(in_use));
+        let batches = ids.chunks(REGIONS_IN_UPDATE);
         batches
             .filter_map(|ids| self.reported_meanwhile(ids))
             .collect()
@@ -74,14 +73,5 @@ impl LeaderState {
         let verdict = self.cluster.directory.check(region);
         matches!(verdict, Ok(ReportVerdict::Changed { .. }))
             && self.writing_regions.insert(region.id)
-    }
-}
-
-/// Returns the maximum number of regions in one update. Below `SPLIT_LEVEL`, some stores may
-/// support only the single-region command.
-pub(super) fn batch_size(in_use: u64) -> usize {
-    match in_use >= SPLIT_LEVEL {
-        true => REGIONS_IN_UPDATE,
-        false => 1,
     }
 }

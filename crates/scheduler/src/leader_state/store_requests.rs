@@ -8,14 +8,12 @@ use std::time::Duration;
 
 use prost::Message;
 use strata_proto::metapb::{NodeState, Store};
-use strata_proto::refusal::NEEDS_LEVEL;
 use strata_proto::stratapb::change_cluster_request::Change;
 use strata_proto::stratapb::{StoreList, StoreRecord};
-use strata_raftstore::MEMBERSHIP_LEVEL;
 
 use super::replace_store::first_store_id;
 use super::{LeaderState, REMOVED_STORES_MAX};
-use crate::level::{is_removed_store, level_of, record_of};
+use crate::level::{is_removed_store, record_of};
 use crate::records::FIRST_ID;
 use crate::stores::{entries, find_record, set_state};
 use crate::update::Update;
@@ -169,12 +167,7 @@ impl LeaderState {
                 list.replicas = replicas;
             }
             Change::Paused(paused) => list.paused = paused,
-            Change::Merges(merges) => {
-                if merges {
-                    self.check_merge_level(now)?;
-                }
-                list.merges = merges;
-            }
+            Change::Merges(merges) => list.merges = merges,
         }
         Ok(self.cluster.stores.propose(list))
     }
@@ -237,29 +230,16 @@ impl LeaderState {
     }
 
     pub(super) fn list_to_change(&self, now: Duration) -> Result<StoreList, ChangeRefused> {
-        let stores = self
-            .stores()
-            .values()
-            .filter(|store| !self.cluster.stores.has_list() && !is_removed_store(store));
-        for store @ Store { id, address, .. } in stores {
-            if self.cluster.reports.is_silent(now, *id) {
-                let level = format!(
-                    "{MEMBERSHIP_LEVEL}, which waits for store {id} at {address}: start it \
-                     with this version or, if it is permanently lost, run `strata store forget {id}`"
-                );
-                refuse!("{}", NEEDS_LEVEL.about("this", level));
-            }
-            let reported = self
-                .cluster
-                .reports
-                .store(*id)
-                .and_then(|report| report.store.as_ref());
-            if reported
-                .is_some_and(|reported| level_of(reported).max(level_of(store)) < MEMBERSHIP_LEVEL)
-            {
-                let level = format!("{MEMBERSHIP_LEVEL}: upgrade store {id} at {address}");
-                refuse!("{}", NEEDS_LEVEL.about("this", level));
-            }
+        let is_awaited = |store: &&Store| {
+            !self.cluster.stores.has_list()
+                && !is_removed_store(store)
+                && self.cluster.reports.is_silent(now, store.id)
+        };
+        if let Some(Store { id, address, .. }) = self.stores().values().find(is_awaited) {
+            refuse!(
+                "the cluster's first store list waits for store {id} at {address}: start it or, if \
+                 it is permanently lost, run `strata store forget {id}`"
+            );
         }
         // A joining or lost store that has just reported becomes usable only at the next tick.
         // Return `Busy` until then. Otherwise the request would be decided as if that store were

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use strata_proto::metapb::{NodeState, Store};
 use strata_proto::stratapb::{ClusterDecisions, StoreList, StoreRecord};
-use strata_raftstore::{CLIENT_CLUSTER_ID_LEVEL, MEMBERSHIP_LEVEL, MERGE_LEVEL};
+use strata_raftstore::FLOOR_LEVEL;
 
 use super::LeaderState;
 use crate::level::{is_removed_store, record_of};
@@ -59,23 +59,19 @@ impl LeaderState {
             store: Some(store.clone()),
             ..StoreRecord::default()
         };
+        let is_new = known.is_new_cluster && !self.has_old_store;
         StoreList {
             records: self.stores().values().map(record).collect(),
             replicas: settings.bootstrap_replicas,
-            client_cluster_id: match self.may_generate_cluster_id(known) {
+            client_cluster_id: match is_new {
                 true => settings.random_cluster_id,
                 false => 0,
             },
             // Enable merging only in a new cluster. An upgraded cluster has no record of which
             // region boundaries were requested by users, so merges could remove those boundaries.
-            merges: known.in_use >= MERGE_LEVEL && self.may_generate_cluster_id(known),
+            merges: is_new,
             ..StoreList::default()
         }
-    }
-
-    /// Returns whether the first store list may contain a random cluster ID for clients.
-    fn may_generate_cluster_id(&self, known: &ClusterDecisions) -> bool {
-        known.in_use >= CLIENT_CLUSTER_ID_LEVEL && known.is_new_cluster && !self.has_old_store
     }
 
     fn refresh(&self, now: Duration, settings: &Settings, record: &mut StoreRecord) {
@@ -115,7 +111,7 @@ impl LeaderState {
                 *store = Store {
                     state: store.state,
                     node_state: store.node_state,
-                    ..record_of(Some(store), reported, MEMBERSHIP_LEVEL)
+                    ..record_of(Some(store), reported, FLOOR_LEVEL)
                 };
             }
         }

@@ -1,7 +1,6 @@
 //! Tests which updates the leader replicates after reports and after failed writes.
 
 use super::*;
-use crate::command::{report_region, report_regions};
 use crate::directory::tests::region;
 use crate::level::set_level;
 use crate::machine::tests::Records;
@@ -31,7 +30,7 @@ fn reports(store_id: u64, regions: Vec<Region>) -> RegionReports {
         address: format!("{store_id}:1"),
         ..Store::default()
     };
-    set_level(&mut store, SPLIT_LEVEL);
+    set_level(&mut store, FLOOR_LEVEL);
     let report = |region: Region| RegionHeartbeatRequest {
         leader: region.peers.first().copied(),
         region: Some(region),
@@ -41,32 +40,18 @@ fn reports(store_id: u64, regions: Vec<Region>) -> RegionReports {
     RegionReports {
         store_id,
         store: Some(store),
-        followed_level: SPLIT_LEVEL,
+        followed_level: FLOOR_LEVEL,
         regions: regions.into_iter().map(report).collect(),
         ..RegionReports::default()
     }
-}
-
-#[test]
-fn leader_zones_are_refused_below_their_level() {
-    let mut state = leader_state();
-    for update in receive(&mut state, reports(2, Vec::new())).updates {
-        state.written(update, true);
-    }
-    let level = strata_raftstore::LEADER_ZONE_LEVEL - 1;
-    let Err(ChangeRefused::Invalid(reason)) = state.set_leader_zones(level, &["a".to_owned()])
-    else {
-        panic!("the change was not refused");
-    };
-    assert_eq!(reason, "this needs cluster level 13: upgrade store 2");
 }
 
 fn receive(leader_state: &mut LeaderState, message: RegionReports) -> ReportOutcome {
     leader_state.on_reports(NOW, message, [1, 2, 3], &ClusterDecisions::default())
 }
 
-/// Creates a state in which all stores are recorded and have acknowledged `SPLIT_LEVEL`.
-pub(crate) fn at_split_level() -> LeaderState {
+/// Creates a state in which all stores are recorded and have acknowledged `FLOOR_LEVEL`.
+pub(crate) fn with_stores() -> LeaderState {
     let mut leader_state = leader_state();
     for store_id in 1..=3 {
         for update in receive(&mut leader_state, reports(store_id, Vec::new())).updates {
@@ -82,7 +67,7 @@ fn parts() -> Vec<Region> {
 
 #[test]
 fn lookups_see_a_split_only_after_it_is_replicated() {
-    let mut leader_state = at_split_level();
+    let mut leader_state = with_stores();
     let outcome = receive(&mut leader_state, reports(1, parts()));
     assert_eq!(outcome.updates, [Update::Regions(parts())]);
     assert_eq!(outcome.fresh.len(), 2);
@@ -117,7 +102,7 @@ fn lookups_see_a_split_only_after_it_is_replicated() {
 
 #[test]
 fn second_split_of_a_region_waits_for_the_first_to_be_replicated() {
-    let mut leader_state = at_split_level();
+    let mut leader_state = with_stores();
     let first = receive(&mut leader_state, reports(1, parts())).updates;
     let again = vec![region(10, "f", "h", 1, 3), region(2, "h", "m", 1, 3)];
     let second = receive(&mut leader_state, reports(1, again.clone())).updates;
@@ -141,68 +126,27 @@ fn second_split_of_a_region_waits_for_the_first_to_be_replicated() {
 }
 
 #[test]
-fn each_update_holds_one_region_until_the_cluster_level_supports_splits() {
-    let mut leader_state = leader_state();
-    let updates = receive(&mut leader_state, reports(1, parts())).updates;
-    let regions = updates.iter().filter_map(|update| match update {
-        Update::Regions(regions) => Some(regions.len()),
-        _ => None,
-    });
-    assert_eq!(regions.collect::<Vec<_>>(), [1, 1]);
-    let [first, _] = &parts()[..] else { panic!() };
-    let update = Update::Regions(vec![first.clone()]);
-    assert_eq!(update.command(0), report_region(first.clone()));
-    assert_eq!(
-        update.command(SPLIT_LEVEL),
-        report_regions(vec![first.clone()])
-    );
-}
-
-#[test]
 fn first_request_decides_the_api_v1_mode() {
-    let requesting = |store_id, mode: Version1Use| RegionReports {
-        wished_v1: mode.into(),
-        ..reports(store_id, Vec::new())
-    };
     let (raw, other) = (Version1Use::Raw, Version1Use::Transactional);
-    assert_eq!(
-        receive(&mut leader_state(), requesting(1, raw))
-            .updates
-            .len(),
-        1,
-        "too early"
-    );
-    let mut leader_state = at_split_level();
-    assert_eq!(
-        receive(&mut leader_state, requesting(1, raw)).updates,
-        [Update::V1Mode(raw)]
-    );
-    assert_eq!(
-        receive(&mut leader_state, requesting(2, other)).updates,
-        [],
-        "in flight"
-    );
+    let mut state = with_stores();
+    assert_eq!(state.set_v1(raw), Ok(Some(Update::V1Mode(raw))));
+    assert_eq!(state.set_v1(other), Err(ChangeRefused::Busy));
     // The failed write may still have been replicated, so the retry writes the same mode.
-    assert_eq!(
-        leader_state.written(Update::V1Mode(raw), false),
-        UpdateOutcome::default()
-    );
-    assert_eq!(
-        receive(&mut leader_state, requesting(2, other)).updates,
-        [Update::V1Mode(raw)]
-    );
-    assert_eq!(
-        leader_state.written(Update::V1Mode(raw), true),
-        UpdateOutcome::default()
-    );
-    let outcome = receive(&mut leader_state, requesting(2, other));
-    assert_eq!((outcome.updates, outcome.decisions.v1()), (vec![], raw));
+    state.written(Update::V1Mode(raw), false);
+    assert_eq!(state.set_v1(other), Ok(Some(Update::V1Mode(raw))));
+    state.written(Update::V1Mode(raw), true);
+    assert!(matches!(
+        state.set_v1(other),
+        Err(ChangeRefused::Invalid(_))
+    ));
+    let outcome = receive(&mut state, reports(2, Vec::new()));
+    assert_eq!(outcome.decisions.v1(), raw);
 }
 
 /// The write that removes the store fails with an unknown outcome.
 #[test]
 fn store_with_an_unconfirmed_removal_counts_as_removed_until_it_reports() {
-    let mut leader_state = at_split_level();
+    let mut leader_state = with_stores();
     let later = NOW * 100;
     let update = leader_state
         .forget_store(later, 2, None, None)
@@ -242,7 +186,7 @@ fn store_with_an_unconfirmed_removal_counts_as_removed_until_it_reports() {
 /// region.
 #[test]
 fn store_counts_as_removed_while_its_removal_is_in_flight() {
-    let mut leader_state = at_split_level();
+    let mut leader_state = with_stores();
     let later = NOW * 100;
     assert!(
         leader_state

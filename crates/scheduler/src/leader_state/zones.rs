@@ -2,12 +2,10 @@
 
 use std::time::Duration;
 
-use strata_proto::refusal::NEEDS_LEVEL;
 use strata_proto::stratapb::Topology;
-use strata_raftstore::LEADER_ZONE_LEVEL;
 
 use super::{ChangeRefused, LeaderState};
-use crate::level::{is_removed_store, level_of};
+use crate::level::is_removed_store;
 use crate::schedule::{Handicaps, topology};
 use crate::stores::{ZONE, label};
 use crate::update::Update;
@@ -16,15 +14,10 @@ const LEADER_ZONES_MAX: usize = 16;
 
 impl LeaderState {
     /// Returns the update that replaces the leader zones, or `None` once they are as requested.
-    /// `level` is the cluster level in use.
     ///
     /// # Errors
     /// Returns [`ChangeRefused`] if the request is invalid or must be retried.
-    pub fn set_leader_zones(
-        &mut self,
-        level: u64,
-        zones: &[String],
-    ) -> Result<Option<Update>, ChangeRefused> {
+    pub fn set_leader_zones(&mut self, zones: &[String]) -> Result<Option<Update>, ChangeRefused> {
         let refuse = |reason| Err(ChangeRefused::Invalid(reason));
         let members = || {
             self.stores()
@@ -36,14 +29,6 @@ impl LeaderState {
         }
         if zones == self.cluster.leader_zones {
             return Ok(None);
-        }
-        if level < LEADER_ZONE_LEVEL {
-            let old = members().find(|store| level_of(store) < LEADER_ZONE_LEVEL);
-            let id = old.ok_or(ChangeRefused::Busy)?.id;
-            return refuse(NEEDS_LEVEL.about(
-                "this",
-                format_args!("{LEADER_ZONE_LEVEL}: upgrade store {id}"),
-            ));
         }
         if zones.len() > LEADER_ZONES_MAX {
             return refuse(format!("at most {LEADER_ZONES_MAX} zones can be named"));

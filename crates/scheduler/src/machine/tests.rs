@@ -101,7 +101,7 @@ fn timestamp_high_water_mark_never_decreases() {
     let mut replica = Replica::new();
     for (asked, in_force) in [(5_000, 5_000), (3_000, 5_000), (8_000, 8_000)] {
         let response = replica
-            .run(command::reserve_timestamps(asked, 0, false, None))
+            .run(command::reserve_timestamps(asked, 0, None))
             .unwrap();
         assert_eq!(response.reserved_until_ms, in_force);
         assert_eq!(replica.state().reserved_until_ms, in_force);
@@ -167,7 +167,7 @@ fn batched_and_single_reports_produce_the_same_directory() {
     let mut one_by_one = Replica::new();
     one_by_one.run(command::report_regions(vec![])).unwrap();
     for region in split.iter().rev().chain([&moved]) {
-        // Use the single-region command, like a leader that does not know the new level yet.
+        // Use the single-region command, which old logs still contain.
         let old = command::report_region(region.clone());
         one_by_one.run(old).unwrap();
     }
@@ -293,7 +293,7 @@ fn timestamp_keeps_the_era_that_reserved_it() {
     let mut replica = Replica::new();
     for (until_ms, era_id) in [(10, 0), (20, 7), (30, 7), (25, 8), (40, 9)] {
         replica
-            .run(command::reserve_timestamps(until_ms, era_id, false, None))
+            .run(command::reserve_timestamps(until_ms, era_id, None))
             .unwrap();
     }
     let found = [9, 10, 29, 30].map(|ms| eras::era_at(&replica.records, ms).unwrap());

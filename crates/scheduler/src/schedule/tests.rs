@@ -159,7 +159,7 @@ impl Model {
         let mut writes = SystemWrites::default();
         let response = self
             .machine
-            .apply(&self.records, &update.command(self.level), &mut writes);
+            .apply(&self.records, &update.command(), &mut writes);
         for (key, value) in writes.operations() {
             match value {
                 Some(value) => self.records.0.insert(key.clone(), value.clone()),

@@ -57,7 +57,7 @@ fn corpus() -> Vec<Bytes> {
     };
     vec![
         command::allocate_ids(3),
-        command::reserve_timestamps(1_700_000_000_000, 7, true, Some(Default::default())),
+        command::reserve_timestamps(1_700_000_000_000, 7, Some(Default::default())),
         command::put_store(store),
         command::report_region(region(3, "g", "k", 2)),
         command::report_region(region(9, "k", "p", 2)),

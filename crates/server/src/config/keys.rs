@@ -92,27 +92,6 @@ macro_rules! settings {
     };
 }
 
-/// Settings that the first release does not know, or whose defaults it rejects. The sample file
-/// comments them out, so that nodes of that release can still read it during an upgrade.
-pub const LATER_KEYS: &[&str] = &[
-    "api.v1",
-    "gc.life-time",
-    "raft.read-mode",
-    "security.ca-path",
-    "security.cert-path",
-    "security.key-path",
-    "security.transition",
-    "server.http-hosts",
-    "server.memory-limit",
-    "storage.min-blob-size",
-    "storage.raft-engine",
-    "store.region-split-load",
-    "scheduler.max-store-down-time",
-    "scheduler.balance-delay",
-    "scheduler.merge-delay",
-    "store.region-split-size",
-];
-
 /// Why a key was not set.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SetError {

@@ -23,9 +23,8 @@ use std::path::Path;
 use toml::de::{DeTable, DeValue};
 
 pub use keys::{
-    ApiConfig, Config, KEYS, Key, LATER_KEYS, LogConfig, RaftConfig, SECTIONS, SchedulerConfig,
-    SecurityConfig, ServerConfig, SetError, SnapshotConfig, StorageConfig, StoreConfig,
-    TransportConfig,
+    ApiConfig, Config, KEYS, Key, LogConfig, RaftConfig, SECTIONS, SchedulerConfig, SecurityConfig,
+    ServerConfig, SetError, SnapshotConfig, StorageConfig, StoreConfig, TransportConfig,
 };
 pub use value::{ApiV1, LogFormat, LogLevel, RaftEngine, ReadMode, Setting, Size, Switch};
 

@@ -9,8 +9,8 @@ impl Config {
         let mut text = String::from(
             "# StrataKV node settings and their defaults. Write durations as 200ms, 1s or 5m, and\n\
              # sizes as 100B, 512KiB or 8MiB. Environment variables override this file: for example,\n\
-             # STRATA_RAFT_TICK_INTERVAL sets raft.tick-interval. Settings that are commented out\n\
-             # are derived, or not supported by version 0.1.0 with these defaults.\n",
+             # STRATA_RAFT_TICK_INTERVAL sets raft.tick-interval. Uncomment only what you change, so\n\
+             # that the other settings follow the defaults of later versions.\n",
         );
         for (section, doc) in SECTIONS {
             text.push_str("\n#");
@@ -31,13 +31,8 @@ impl Config {
                 if is_derived {
                     text.push_str("\n# Derived from the memory limit and the CPUs unless it is set, for example:");
                 }
-                let comment = if is_derived || LATER_KEYS.contains(&key.name) {
-                    "# "
-                } else {
-                    ""
-                };
                 let default = key.default;
-                text.push_str(&format!("\n{comment}{name} = {quote}{default}{quote}\n"));
+                text.push_str(&format!("\n# {name} = {quote}{default}{quote}\n"));
             }
         }
         text
@@ -74,15 +69,16 @@ fn sample_file_lists_every_key_with_its_default() {
         Config::documented(),
         "config/strata.toml differs from the table of keys"
     );
-    let mut config = read(&text).unwrap();
-    let explicit = std::mem::take(&mut config.explicit);
+    assert_eq!(read(&text).unwrap(), Config::default());
+    let settings = text.lines().map(|line| match line.split_once(" = ") {
+        Some((name, _)) if name.matches(' ').count() == 1 => &line[2..],
+        _ => line,
+    });
+    let mut config = read(&Vec::from_iter(settings).join("\n")).unwrap();
+    assert_eq!(std::mem::take(&mut config.explicit).len(), KEYS.len());
     assert_eq!(config, Config::default());
     for key in sizing::DERIVED_KEYS {
         assert!(KEYS.iter().any(|known| known.name == *key), "{key}");
-        assert!(
-            !explicit.contains(key),
-            "a copy of the file would fix {key}"
-        );
     }
 }
 

@@ -30,7 +30,6 @@ use tokio::io::AsyncReadExt;
 use tokio::sync::{Semaphore, broadcast};
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout, timeout_at};
-use tonic::Code;
 use tonic::transport::Channel;
 
 use crate::connections::Connections;
@@ -94,12 +93,11 @@ impl Caller for NodeHost {
         timeout: Duration,
     ) -> BoxFuture<'_, Result<Reply, CallError>> {
         Box::pin(async move {
-            let cluster_id = self.connections.cluster.client_cluster_id();
             let channel = match self.connections.channel_for_queries(store_id) {
                 Some(channel) if call.is_query() => channel,
                 _ => self.channel(store_id)?,
             };
-            calls::send(channel, (store_id, cluster_id), call, timeout).await
+            calls::send(channel, call, timeout).await
         })
     }
 }
@@ -314,13 +312,8 @@ impl Host for NodeHost {
             let Ok(mut client) = self.channel(store_id).map(HealthClient::new) else {
                 return false;
             };
-            match timeout(time, client.check(HealthCheckRequest::default())).await {
-                Ok(Ok(response)) => response.into_inner().status() == ServingStatus::Serving,
-                // The store runs an earlier version without the health service. It responded, so
-                // count it as serving.
-                Ok(Err(status)) => status.code() == Code::Unimplemented,
-                Err(_) => false,
-            }
+            let checked = timeout(time, client.check(HealthCheckRequest::default())).await;
+            matches!(checked, Ok(Ok(response)) if response.get_ref().status() == ServingStatus::Serving)
         })
     }
 

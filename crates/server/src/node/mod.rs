@@ -455,6 +455,7 @@ impl Node {
             error = replaced => Err(error),
             () = self.files.await_loss() => Err(NodeError::Restart),
             () = cluster.wait_until(Cluster::is_superseded) => Err(superseded::mark(&self.data_dir)),
+            refusal = cluster.await_older_member() => Err(NodeError::Refused(refusal.to_owned())),
         };
         info!(self.logger, "stopping");
         let (now, time) = (

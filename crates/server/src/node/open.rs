@@ -58,9 +58,9 @@ impl Records for DirectoryRecords {
         self.engines.write(batch)
     }
 
-    fn mark_level(&self, level: u64) -> Result<(), String> {
-        let marked = self.dir.lock().mark_level(level);
-        marked.map_err(|error| error.to_string())
+    fn upgrade_format(&self) -> Result<(), String> {
+        let upgraded = self.dir.lock().upgrade_format();
+        upgraded.map_err(|error| error.to_string())
     }
 
     fn read_runs(&self) -> Result<RunRecord, String> {
@@ -102,8 +102,7 @@ pub(crate) fn open(
     if !options.join.is_empty() {
         let known = read_decisions(&dir.engines().kv, KNOWN_LEVEL).map_err(unreadable_records)?;
         if let Some(Joined { ident, decisions }) = join(dir.ident(), &known)? {
-            dir.mark_level(decisions.level)
-                .map_err(|error| refuse(&error))?;
+            dir.upgrade_format().map_err(|error| refuse(&error))?;
             if dir.ident().is_none() {
                 dir.bootstrap(&ident, &[]).map_err(|error| refuse(&error))?;
             }

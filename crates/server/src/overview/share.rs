@@ -8,7 +8,7 @@ use strata_diagnosis::observer::SHARE_INTERVAL;
 use strata_proto::stratapb::NodeSummary;
 use strata_proto::stratapb::store_transport_client::StoreTransportClient;
 use tokio::sync::watch;
-use tonic::{Code, Request};
+use tonic::Request;
 
 use super::Overview;
 
@@ -44,8 +44,6 @@ async fn send(overview: &Overview, store_id: u64, summary: NodeSummary) {
     let mut request = Request::new(summary);
     request.set_timeout(SHARE_TIME);
     let mut client = StoreTransportClient::new(channel);
-    let response = tokio::time::timeout(SHARE_TIME, client.share(request)).await;
-    if matches!(response, Ok(Err(status)) if status.code() == Code::Unimplemented) {
-        overview.state.lock().on_outdated(store_id);
-    }
+    // The next summary replaces a lost one.
+    let _ = tokio::time::timeout(SHARE_TIME, client.share(request)).await;
 }

@@ -13,7 +13,6 @@ use strata_proto::etcdserverpb::{
 };
 use strata_proto::pdpb::GetGcStateRequest;
 use strata_proto::rpc;
-use strata_raftstore::TRANSACTION_LEVEL;
 use tonic::{Request, Response, Status};
 
 use super::PdService;
@@ -71,10 +70,7 @@ impl EtcdService {
             return Err(Status::invalid_argument(NOT_ETCD));
         }
         let mut kvs = Vec::new();
-        // Return no value until the cluster level supports transactions. At lower levels, the
-        // scheduler's leader may not implement `GetGCState`. Clients treat a missing key as a safe
-        // point of zero.
-        if is_safe_point && self.pd.control.cluster().level_in_use().get() >= TRANSACTION_LEVEL {
+        if is_safe_point {
             let request = Request::from_parts(metadata, extensions, GetGcStateRequest::default());
             let state = self
                 .pd

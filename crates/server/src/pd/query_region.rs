@@ -25,16 +25,20 @@ const LOOKUPS_MAX: usize = 100_000;
 /// Serves one stream until the client ends it, a request fails or the node stops.
 pub(super) fn serve(
     control: Arc<Control>,
+    origin: Origin,
     requests: Streaming<QueryRegionRequest>,
     mut stopping: watch::Receiver<bool>,
 ) -> QueryRegionStream {
-    let responses = stream::try_unfold((control, requests), |(control, mut requests)| async move {
-        let Some(request) = requests.message().await? else {
-            return Ok(None);
-        };
-        let response = respond(&control, request).await?;
-        Ok(Some((response, (control, requests))))
-    });
+    let responses = stream::try_unfold(
+        (control, requests),
+        move |(control, mut requests)| async move {
+            let Some(request) = requests.message().await? else {
+                return Ok(None);
+            };
+            let response = respond(&control, origin, request).await?;
+            Ok(Some((response, (control, requests))))
+        },
+    );
     Box::pin(responses.take_until(async move {
         // An error means that the sender was dropped because the node has stopped.
         let _ = stopping.wait_for(|stopping| *stopping).await;
@@ -43,6 +47,7 @@ pub(super) fn serve(
 
 async fn respond(
     control: &Control,
+    origin: Origin,
     request: QueryRegionRequest,
 ) -> Result<QueryRegionResponse, Status> {
     let time = control.options().forward_time;
@@ -53,6 +58,6 @@ async fn respond(
             "{count} region lookups exceed the limit of {LOOKUPS_MAX} per request"
         )));
     }
-    let response = control.call(calls::QueryRegion(request), Origin::Direct, time);
+    let response = control.call(calls::QueryRegion(request), origin, time);
     response.await.map_err(status)
 }

@@ -331,13 +331,14 @@ impl PdService {
         self.check_not_removed()?;
         let stream = query_region::serve(
             self.control.clone(),
+            origin(request.metadata()),
             request.into_inner(),
             self.stopping.clone(),
         );
         Ok(Response::new(stream))
     }
 
-    /// Implemented with `ScanRegions` calls, which all versions support.
+    /// Implemented with `ScanRegions` calls.
     async fn batch_scan_regions(
         &self,
         request: Request<BatchScanRegionsRequest>,

@@ -17,8 +17,7 @@ use strata_proto::stratapb::{
     session_answer,
 };
 use strata_raftstore::{
-    COUNTER_LEVEL, CommandOutcome, Error, InvalidRequest, RegionResponse, Request as StoreRequest,
-    RequestBody, StoreHandle,
+    CommandOutcome, RegionResponse, Request as StoreRequest, RequestBody, StoreHandle,
 };
 use tonic::{Request, Response};
 
@@ -29,7 +28,7 @@ use crate::rpc::store_call::{traced_call, unexpected};
 use crate::security::Caller;
 use crate::tikv::convert;
 use crate::tikv::quota::check_quota;
-use crate::tikv::refusal::{Refusal, outcome_of, refuse, refuse_outcome, region};
+use crate::tikv::refusal::{Refusal, outcome_of, refuse, refuse_outcome};
 use crate::trace::{Trace, Tracer};
 
 /// Serves `stratapb.Clerk`.
@@ -48,20 +47,6 @@ impl ClerkService {
             store: &self.store,
             caller,
         }
-    }
-
-    /// Converts a store's error to a refusal.
-    ///
-    /// An add to a counter needs a recent cluster level. But even a new cluster has level 0 for a
-    /// moment, and each store learns of a higher level at its own time. The add must not fail for
-    /// that reason, so the client is told to retry it.
-    fn refusal(&self, error: Error) -> Refusal {
-        if error == InvalidRequest::CountersNotYet.into()
-            && !(1..COUNTER_LEVEL).contains(&self.cluster.decisions().level)
-        {
-            return region(error.to_string(), |_| {});
-        }
-        refuse(error, self.store_id)
     }
 
     /// Proposes a command to the region and waits for its outcome.
@@ -86,7 +71,7 @@ impl ClerkService {
         trace.key.set_raw(&request.body);
         let response = traced_call(&self.store, request, &mut trace.stages.timeline)
             .await
-            .map_err(|error| self.refusal(error))?;
+            .map_err(|error| refuse(error, self.store_id))?;
         match response {
             RegionResponse::Written(mut outcomes) if outcomes.len() == 1 => Ok(outcomes.remove(0)),
             other => Err(refuse(unexpected(&other), self.store_id)),

@@ -83,7 +83,6 @@ impl TransportService {
             self.overview.on_refused_summary(summary);
             return Err(Status::invalid_argument(reason));
         }
-        self.control.on_summary(&summary);
         self.overview.on_summary(summary);
         Ok(Response::new(ShareReply {}))
     }

@@ -412,7 +412,7 @@ mod tests {
         );
         assert_eq!(of(Error::DeadlineExceeded), Outcome::Failed);
         assert_eq!(
-            of(Error::Invalid(InvalidRequest::EmptyKey)),
+            of(Error::Invalid(InvalidRequest::RangeInverted)),
             Outcome::Failed
         );
     }
@@ -430,12 +430,15 @@ mod tests {
             assert_eq!(fields_set(&wire), 0);
             assert!(!wire.message.is_empty());
         }
-        let invalid = refuse(Error::Invalid(InvalidRequest::EmptyKey), 1);
-        assert_eq!(invalid, Refusal::text(InvalidRequest::EmptyKey.to_string()));
+        let invalid = refuse(Error::Invalid(InvalidRequest::RangeInverted), 1);
+        assert_eq!(
+            invalid,
+            Refusal::text(InvalidRequest::RangeInverted.to_string())
+        );
         let (region_error, pairs) = invalid.into_pairs();
         assert_eq!(region_error, None);
         let error = pairs[0].error.as_ref().expect("the pair carries the error");
-        assert_eq!(error.abort, InvalidRequest::EmptyKey.to_string());
+        assert_eq!(error.abort, InvalidRequest::RangeInverted.to_string());
     }
 
     #[test]

@@ -19,7 +19,7 @@
 //! short.
 //!
 //! A fragment is the byte 2 followed by the next part of one large, length-delimited message. Other
-//! frames may come between the fragments. Only a receiver that supports cluster level 13 gets them.
+//! frames may come between the fragments.
 //!
 //! Messages are length-delimited Protobuf `RaftMessage`s. Frame lengths are 4 bytes, little-endian.
 //! A length above the reader's limit ends the stream.

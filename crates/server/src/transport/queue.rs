@@ -136,13 +136,12 @@ impl MessageQueue {
         dropped
     }
 
-    /// Sends pushed messages over `socket` until [`MessageQueue::detach`] is called. The remote store
-    /// supports the cluster level `level`.
-    pub(super) fn attach(&self, socket: Arc<WriteHalf>, level: u64) {
+    /// Sends pushed messages over `socket` until [`MessageQueue::detach`] is called.
+    pub(super) fn attach(&self, socket: Arc<WriteHalf>) {
         let mut state = self.state.lock();
         state.stream += 1;
         state.ping = None;
-        state.waiting.connect(level);
+        state.waiting.connect();
         state.role = Role::Task(Writer {
             stream: state.stream,
             socket,

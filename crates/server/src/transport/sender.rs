@@ -127,7 +127,7 @@ async fn stream(
     *was_connected = true;
     info!(transport.logger, "connected to a store"; "peer_store" => store_id);
     running.control.on_link(store_id, Link::Open);
-    let _attached = Attachment::new(queue, socket.clone(), level);
+    let _attached = Attachment::new(queue, socket.clone());
     let pause = transport.config.keepalive;
     let mut pings = interval_at(Instant::now() + pause, pause);
     pings.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -178,8 +178,8 @@ async fn stream(
 struct Attachment<'a>(&'a MessageQueue);
 
 impl<'a> Attachment<'a> {
-    fn new(queue: &'a MessageQueue, socket: Arc<WriteHalf>, level: u64) -> Self {
-        queue.attach(socket, level);
+    fn new(queue: &'a MessageQueue, socket: Arc<WriteHalf>) -> Self {
+        queue.attach(socket);
         Attachment(queue)
     }
 }

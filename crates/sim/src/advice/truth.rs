@@ -337,10 +337,7 @@ impl Cluster {
             }
         }
         let (page, members) = (&output.page, self.members().len());
-        if page.healthy == Some(true)
-            && found.is_empty()
-            && (page.nodes, page.answering) != (members, members)
-        {
+        if page.healthy && found.is_empty() && (page.nodes, page.answering) != (members, members) {
             return Err(format!(
                 "{} of {} nodes respond, but there are {members}",
                 page.answering, page.nodes

@@ -12,7 +12,7 @@ use futures::channel::oneshot;
 use strata_proto::metapb::Region;
 use strata_proto::stratapb::DataCommand;
 use strata_raftstore::{
-    CommandOutcome, Error, InvalidRequest, RegionResponse, Request, RequestBody, RequestHeader,
+    CommandOutcome, Error, RegionResponse, Request, RequestBody, RequestHeader,
 };
 
 use super::calls::AttemptResult;
@@ -273,9 +273,6 @@ fn is_explained(cluster: &Cluster, error: &Error) -> bool {
         Error::EpochNotMatch { .. } | Error::KeyNotInRegion { .. } => have_ranges_changed,
         Error::DiskFull { .. } => cluster.has_filled_disk,
         Error::Damaged(_) | Error::Unreadable(_) => cluster.has_corrupted,
-        // With a scheduler, even a new cluster begins at level 0, so an add can be refused before
-        // the level has risen.
-        Error::Invalid(InvalidRequest::CountersNotYet) => cluster.options.scheduler,
         _ => false,
     }
 }

@@ -7,7 +7,7 @@ use strata_proto::metapb::Region;
 use strata_proto::stratapb::{
     self, DataCommand, data_command::Body, execute_response, session_answer,
 };
-use strata_raftstore::{CommandOutcome, Error, InvalidRequest, RegionResponse, RequestHeader};
+use strata_raftstore::{CommandOutcome, Error, RegionResponse, RequestHeader};
 
 use super::attempts::Payload;
 use super::operation::ClientOperation;
@@ -68,11 +68,6 @@ fn executed(result: Result<RegionResponse, errorpb::Error>) -> stratapb::Execute
             response.outcome = Some(session_outcome(&outcomes))
         }
         Ok(other) => panic!("{other:?} is no ExecuteResponse"),
-        // The cluster level is too low for adds. The upgrade may never finish, so this is a final
-        // error, and not a region error that the client would retry.
-        Err(error) if error.message == InvalidRequest::CountersNotYet.to_string() => {
-            response.error = error.message;
-        }
         Err(error) => response.region_error = Some(error),
     }
     response

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use strata_proto::stratapb::RawSpace;
-use strata_raftstore::{KNOWN_LEVEL, StoreOptions};
+use strata_raftstore::StoreOptions;
 use strata_scheduler::Settings;
 use strata_storage::bootstrap::ClusterSpec;
 use strata_txn::GcOptions;
@@ -11,6 +11,10 @@ use strata_txn::GcOptions;
 use crate::cluster::tap::Tap;
 use crate::world::disk::Disk;
 use crate::world::network::NetworkConditions;
+
+/// The cluster level of the newest simulated release. It follows this version's, so that there is always
+/// a rolling upgrade to test.
+pub const NEWEST_LEVEL: u64 = strata_raftstore::KNOWN_LEVEL + 1;
 
 /// The value of `scheduler.merge-delay`, unless a run shortens it. This default is longer than any
 /// run.
@@ -68,8 +72,9 @@ pub struct ClusterOptions {
     pub zones: &'static [&'static str],
     /// The settings of garbage collection.
     pub gc: GcOptions,
-    /// The cluster level of the release with which the cluster starts. If this is below the newest
-    /// level, store 1 and most other stores run that older release until they are upgraded.
+    /// The cluster level of the release with which the cluster starts. If this is below
+    /// [`NEWEST_LEVEL`], store 1 and most other stores run that release until they are upgraded. A
+    /// release below the floor has only created the data directories, and the stores start at the floor.
     pub initial_level: u64,
     /// Whether threads, disks and clients always take their shortest time, instead of a random one.
     /// The delays between stores are still those of `network`.
@@ -107,7 +112,7 @@ impl ClusterOptions {
             gc: GcOptions {
                 life_time: Duration::from_secs(600),
             },
-            initial_level: KNOWN_LEVEL,
+            initial_level: NEWEST_LEVEL,
             fixed_timing: false,
             tap: Tap::default(),
         }

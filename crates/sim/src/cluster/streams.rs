@@ -68,7 +68,7 @@ impl Cluster {
                 frame_bytes,
                 message_bytes: usize::MAX,
             });
-            queue.connect(self.store(ends.1).binary_level);
+            queue.connect();
             let stream = Stream {
                 generations,
                 queue,

@@ -15,11 +15,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use strata_proto::metapb::Region;
-use strata_raftstore::{KNOWN_LEVEL, SYSTEM_REGION_ID};
+use strata_raftstore::SYSTEM_REGION_ID;
 use strata_scheduler::RegionDirectory;
 
 use crate::checks::violation::Violation;
 use crate::cluster::Cluster;
+use crate::cluster::options::NEWEST_LEVEL;
 
 /// Time limit for each of two final waits: for the healed cluster to reach the newest level, and
 /// for users' requests to end. The limit allows for two delays: a lost store cannot be forgotten
@@ -55,7 +56,7 @@ impl Cluster {
                 ));
             }
         }
-        if self.options.initial_level < known.in_use && known.in_use == KNOWN_LEVEL && !self.healed
+        if self.options.initial_level < known.in_use && known.in_use == NEWEST_LEVEL && !self.healed
         {
             self.counters.upgrades += u64::from(self.control.upgraded.insert(id));
         }
@@ -117,7 +118,7 @@ impl Cluster {
             |id| (clusters.clone()).any(|(_, of)| of.decisions().left_out.contains(&id));
         clusters.clone().find_map(|(id, cluster)| {
             let known = cluster.decisions();
-            let is_done = cluster.is_admitted() && known.in_use == KNOWN_LEVEL;
+            let is_done = cluster.is_admitted() && known.in_use == NEWEST_LEVEL;
             let is_exempt = || self.store(id).is_wiped() || is_removed(id);
             (!(is_done && known.stores.is_some() || is_exempt())).then(|| {
                 let reason = self.control_of(id).and_then(|node| node.unready_reason());

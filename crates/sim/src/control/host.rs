@@ -420,8 +420,8 @@ impl Records for SimRecords {
         self.checked(self.engines.write(batch))
     }
 
-    fn mark_level(&self, level: u64) -> Result<(), String> {
-        self.engines.mark_level(level)
+    fn upgrade_format(&self) -> Result<(), String> {
+        self.engines.upgrade_format()
     }
 
     fn read_runs(&self) -> Result<RunRecord, String> {

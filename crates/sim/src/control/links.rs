@@ -14,7 +14,6 @@ use futures::future::BoxFuture;
 use strata_control::Link;
 use strata_control::membership::boot_of;
 use strata_proto::stratapb::{Pulse, StoreHello, StoreReply, Testimony};
-use strata_raftstore::PULSE_LEVEL;
 use strata_storage::may_block;
 
 use super::Node;
@@ -170,11 +169,6 @@ impl Cluster {
             if level > Some(store.binary_level) {
                 return;
             }
-            assert!(
-                store.binary_level >= PULSE_LEVEL,
-                "store {from} sent a pulse to store {to}, which supports level {}",
-                store.binary_level
-            );
             cluster.enter(node.port.process);
             node.control.on_pulse(from, pulse);
         });

@@ -13,13 +13,14 @@ use strata_control::{Call, CallError, Clock, Origin, Reply, SystemCall, calls};
 use strata_proto::pdpb::SplitRegionsRequest;
 use strata_proto::stratapb::change_cluster_request::Change;
 use strata_proto::stratapb::*;
-use strata_raftstore::{KNOWN_LEVEL, MAX_SPLIT_KEYS, RequestHeader};
+use strata_raftstore::{MAX_SPLIT_KEYS, RequestHeader};
 use strata_storage::bootstrap::write_bootstrap;
 use strata_storage::{MemEngine, keys};
 
 use super::addresses::listener;
 use super::{no_logger, send_call};
 use crate::cluster::Cluster;
+use crate::cluster::options::NEWEST_LEVEL;
 use crate::tasks::rpc::Callee;
 use crate::tasks::{Port, Process};
 
@@ -225,7 +226,7 @@ impl Cluster {
         write_bootstrap(&engines, &ident, &[]).expect("new engines work");
         write_decisions(&engines, &decisions).expect("new engines work");
         self.counters.joins += 1;
-        self.add_store(ident.store_id, engines, KNOWN_LEVEL);
+        self.add_store(ident.store_id, engines, NEWEST_LEVEL);
         self.start_store(ident.store_id);
     }
 }
@@ -251,7 +252,7 @@ async fn join(port: Port, id: u64, listed: Option<Vec<String>>) {
             let joiner = Joiner {
                 dialer,
                 others: listed.unwrap_or(others),
-                process: cluster.node_process(id, KNOWN_LEVEL),
+                process: cluster.node_process(id, NEWEST_LEVEL),
                 token_hash: cluster.options.spec().ident(id, 0).cluster_token_hash,
                 restart_time: ATTEMPT_TIME,
                 logger: no_logger(),

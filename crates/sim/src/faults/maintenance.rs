@@ -9,10 +9,11 @@ use std::time::Duration;
 use rand::RngExt;
 use rand::seq::IndexedRandom;
 use rand_chacha::ChaCha8Rng;
-use strata_raftstore::KNOWN_LEVEL;
+use strata_raftstore::FLOOR_LEVEL;
 
 use super::SHORT_OUTAGE;
 use crate::cluster::Cluster;
+use crate::cluster::options::NEWEST_LEVEL;
 use crate::world::disk::Crash;
 use crate::world::network::between;
 
@@ -71,10 +72,10 @@ impl Cluster {
     /// the run began.
     pub(super) fn draw_upgrade(&mut self, one: u64, rng: &mut ChaCha8Rng) {
         let mut outdated = self.store_ids();
-        outdated.retain(|id| self.store(*id).binary_level < KNOWN_LEVEL);
+        outdated.retain(|id| self.store(*id).binary_level < NEWEST_LEVEL);
         let (id, level) = match outdated.choose(rng) {
-            Some(id) if !rng.random_bool(ROLLBACKS) => (*id, KNOWN_LEVEL),
-            _ => (one, self.options.initial_level),
+            Some(id) if !rng.random_bool(ROLLBACKS) => (*id, NEWEST_LEVEL),
+            _ => (one, self.options.initial_level.max(FLOOR_LEVEL)),
         };
         self.restart_gracefully(id, between(rng, SHORT_OUTAGE), level);
     }
@@ -84,10 +85,10 @@ impl Cluster {
     pub(super) fn finish_maintenance(&mut self) {
         for id in self.store_ids() {
             let store = self.store(id);
-            if store.is_up() && (store.is_stopping || store.binary_level < KNOWN_LEVEL) {
+            if store.is_up() && (store.is_stopping || store.binary_level < NEWEST_LEVEL) {
                 self.crash_store(id, Crash::Kill);
             }
-            self.replace_binary(id, KNOWN_LEVEL);
+            self.replace_binary(id, NEWEST_LEVEL);
         }
     }
 }

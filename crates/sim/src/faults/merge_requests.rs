@@ -12,6 +12,7 @@ use strata_storage::bootstrap::{FIRST_ALLOCATED_ID, is_fixed_boundary};
 
 use crate::cluster::Cluster;
 use crate::cluster::options::MERGE_DELAY;
+use crate::cluster::options::NEWEST_LEVEL;
 
 /// Fraction of merge requests that may pick any region, including the regions created at bootstrap.
 /// The fraction is small, because most of those regions are far from the clients' keys.
@@ -23,7 +24,7 @@ impl Cluster {
     /// Requests a merge of a random region. If the run uses automatic merges and the cluster
     /// started on an earlier release, also enables merging.
     pub(crate) fn draw_merge(&mut self, rng: &mut ChaCha8Rng) {
-        if self.merges_early() && self.options.initial_level < strata_raftstore::KNOWN_LEVEL {
+        if self.merges_early() && self.options.initial_level < NEWEST_LEVEL {
             self.change_cluster(Change::Merges(true));
         }
         let takes_any = rng.random_bool(BOOTSTRAP_MERGES);

@@ -11,9 +11,7 @@ use std::time::Duration;
 
 use rand::RngExt;
 use strata_control::membership::mark_new_cluster;
-use strata_raftstore::{
-    CLIENT_CLUSTER_ID_LEVEL, ClusterLevel, KNOWN_LEVEL, StoreCore, StoreOptions,
-};
+use strata_raftstore::{ClusterLevel, FLOOR_LEVEL, StoreCore, StoreOptions};
 use strata_storage::bootstrap::write_bootstrap;
 use strata_storage::snapshot::{MemFiles, SnapshotManager};
 use strata_storage::{Engines, MemEngine, read_raft_state};
@@ -21,6 +19,7 @@ use strata_storage::{Engines, MemEngine, read_raft_state};
 use crate::checks::violation::Violation;
 use crate::cluster::effects::was_injected;
 use crate::cluster::guard::guarded;
+use crate::cluster::options::NEWEST_LEVEL;
 use crate::cluster::store::SimStore;
 use crate::cluster::{Cluster, Event};
 use crate::world::clock::StoreClock;
@@ -40,14 +39,14 @@ impl Cluster {
     /// Creates one of the initial stores.
     pub(crate) fn bootstrap_store(&mut self, id: u64) {
         let mut level = self.options.initial_level;
-        if level < KNOWN_LEVEL && id > 1 && self.rng.random_bool(UPGRADED_AT_START) {
-            level = KNOWN_LEVEL;
+        if level < NEWEST_LEVEL && id > 1 && self.rng.random_bool(UPGRADED_AT_START) {
+            level = NEWEST_LEVEL;
         }
         let engines = self.new_engines(id, id);
-        if self.options.scheduler && level >= CLIENT_CLUSTER_ID_LEVEL {
+        if self.options.scheduler && level >= FLOOR_LEVEL {
             mark_new_cluster(&engines).expect("new engines work");
         }
-        self.add_store(id, engines, level);
+        self.add_store(id, engines, level.max(FLOOR_LEVEL));
     }
 
     /// Adds a stopped store whose binary supports cluster levels up to `level`.
@@ -57,7 +56,7 @@ impl Cluster {
         let offset = self.rng.random_range(-spread / 2..=spread / 2);
         let options = StoreOptions {
             seed: self.options.seed.wrapping_mul(31).wrapping_add(id),
-            cluster_level: ClusterLevel::new(KNOWN_LEVEL),
+            cluster_level: ClusterLevel::new(NEWEST_LEVEL),
             ..self.options.store.clone()
         };
         let clock = StoreClock::new(start, offset);

@@ -86,7 +86,6 @@ impl Calm {
 
 #[cfg(test)]
 mod tests {
-    use strata_raftstore::PULSE_LEVEL;
 
     use super::*;
     use crate::cluster::options::ClusterOptions;
@@ -109,11 +108,9 @@ mod tests {
 
     #[test]
     fn check_fails_if_regions_stay_awake() {
-        // This level has pulses, but no sleep.
-        let mut cluster = settled(ClusterOptions {
-            initial_level: PULSE_LEVEL,
-            ..ClusterOptions::new(3, 1)
-        });
+        let mut options = ClusterOptions::new(3, 1);
+        options.store.sleep = false;
+        let mut cluster = settled(options);
         let problem = Calm::check(&mut cluster).unwrap_err();
         assert!(problem.contains("do not sleep"), "{problem}");
     }

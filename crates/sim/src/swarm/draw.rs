@@ -26,10 +26,8 @@ const STRIKE_GAP_MS_MAX: u64 = 5_000;
 /// Maximum number of splits in a run. Each adds up to three regions, which slows the run down.
 const SPLITS_MAX: usize = 12;
 
-/// The cluster level of the first release with membership changes and transactions.
-pub(super) const ELASTIC_LEVEL: u64 = 5;
-/// The cluster levels of the releases that are below this version's.
-const RELEASED_LEVELS: [u64; 7] = [0, 2, ELASTIC_LEVEL, 10, 11, 14, 15];
+/// The levels from which a run upgrades: the data of the first release, and the latest release.
+const RELEASED_LEVELS: [u64; 2] = [0, strata_raftstore::FLOOR_LEVEL];
 
 impl Plan {
     /// Draws the plan for a seed.
@@ -63,9 +61,6 @@ impl Plan {
             strikes.extend(draw_store_changes(seed));
         }
         let (initial_level, node_faults) = draw_node_faults(seed, stores);
-        // The first releases never change a region's membership.
-        let lowest = if moves_peers { ELASTIC_LEVEL } else { 0 };
-        let initial_level = initial_level.map(|level| level.max(lowest));
         strikes.extend(node_faults);
         strikes.extend(draw_corruptions(seed));
         strikes.extend(draw_slow_flushes(seed));

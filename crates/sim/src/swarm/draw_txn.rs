@@ -9,7 +9,7 @@ use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
-use super::draw::{ELASTIC_LEVEL, draw_merges};
+use super::draw::draw_merges;
 use super::{Clients, LARGE, Plan};
 use crate::faults::kind::{FaultKind, Strike};
 use crate::txn::{FeedSettings, TikvBehaviors, TxnSettings, TxnWorkload};
@@ -136,8 +136,6 @@ impl Plan {
         Plan {
             stores: plan.stores.min(5),
             regions: 6,
-            // The first releases have no transactions.
-            initial_level: plan.initial_level.map(|level| level.max(ELASTIC_LEVEL)),
             length_ms: LENGTH_MS,
             clients: Clients {
                 plain,

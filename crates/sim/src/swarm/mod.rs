@@ -30,13 +30,13 @@ mod shrink;
 pub mod trace_file;
 
 use serde::{Deserialize, Serialize};
-use strata_raftstore::{KNOWN_LEVEL, MEMBERSHIP_LEVEL, TRANSACTION_LEVEL};
 
 pub use run::Failure;
 pub use shrink::{Shrunk, shrink};
 
 use crate::advice::Mishap;
 use crate::clients::workload::Mix;
+use crate::cluster::options::NEWEST_LEVEL;
 use crate::faults::kind::{FaultKind, Strike};
 use crate::liveness::LastingFault;
 use crate::txn::TxnSettings;
@@ -226,7 +226,6 @@ impl Plan {
         }
         let ascending = self.strikes.is_sorted_by_key(|strike| strike.at_ms);
         let last = self.strikes.last().map_or(0, |strike| strike.at_ms);
-        let initial_level = self.initial_level.unwrap_or(KNOWN_LEVEL);
         let rules = [
             (
                 self.links.iter().all(|link| {
@@ -256,14 +255,6 @@ impl Plan {
             (
                 self.txn.is_none() || self.clients.groups * self.clients.group_keys >= 2,
                 "transactions need at least two keys",
-            ),
-            (
-                self.txn.is_none() || initial_level >= TRANSACTION_LEVEL,
-                "transactions need an initial_level of at least 4",
-            ),
-            (
-                !self.changes_members() || initial_level >= MEMBERSHIP_LEVEL,
-                "move-peers needs an initial_level of at least 3",
             ),
             (
                 self.lasting.is_none()
@@ -307,7 +298,7 @@ impl Plan {
             (
                 "initial_level",
                 self.initial_level.unwrap_or(0),
-                0..=KNOWN_LEVEL,
+                0..=NEWEST_LEVEL,
             ),
             ("length_ms", self.length_ms, 1..=HOUR_MS),
             ("strikes", count(self.strikes.len()), 0..=STRIKES_MAX),

@@ -260,7 +260,7 @@ impl Cluster {
             service: TxnService::new(host.clone(), options),
             host,
             lock_requests: LockRequests::default(),
-            holds_surveys: (store.binary_level == strata_raftstore::KNOWN_LEVEL).into(),
+            holds_surveys: true.into(),
             hides_locks: self.txn().settings.hides_locks,
             has_neighbor: self.txn().settings.has_neighbor,
             tap: self.options.tap.clone(),

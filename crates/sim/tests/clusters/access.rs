@@ -3,7 +3,7 @@
 use strata_control::Call;
 use strata_proto::stratapb::change_access_request::Change;
 use strata_proto::stratapb::{AddUser, ChangeAccessRequest, HttpApiRequest, Role};
-use strata_raftstore::{ACCESS_LEVEL, HTTP_API_LEVEL, KNOWN_LEVEL};
+use strata_sim::NEWEST_LEVEL;
 use strata_sim::{Cluster, ClusterOptions, Crash, FilterAction};
 
 use crate::common::{SECOND, ms, seeds_or, started_with};
@@ -14,10 +14,9 @@ fn wait(cluster: &mut Cluster, condition: impl Fn(&Cluster) -> bool) {
     assert!(cluster.run_until(60 * SECOND, condition), "seed {seed}");
 }
 
-fn start(seed: u64, initial_level: u64) -> Cluster {
+fn start(seed: u64) -> Cluster {
     started_with(ClusterOptions {
         scheduler: true,
-        initial_level,
         ..ClusterOptions::new(3, seed)
     })
 }
@@ -47,7 +46,7 @@ fn policy(cluster: &Cluster, id: u64) -> Option<(u64, bool)> {
 
 fn scenario(run: impl Fn(&mut Cluster)) {
     for seed in seeds_or(0..4) {
-        let mut cluster = start(seed, KNOWN_LEVEL);
+        let mut cluster = start(seed);
         (1..=3).for_each(|id| add_node_user(&mut cluster, id));
         wait(&mut cluster, Cluster::requests_have_ended);
         wait(&mut cluster, |cluster| {
@@ -152,20 +151,14 @@ fn http_api_needs_its_level_and_reaches_a_store_that_was_down() {
                 .enabled,
         )
     };
-    let mut cluster = start(0, HTTP_API_LEVEL - 1);
-    set(&mut cluster, true);
-    cluster.run_for(10 * SECOND);
-    assert!(!cluster.requests_have_ended());
+    let mut cluster = start(0);
     assert_eq!(state(&cluster, 1), None);
-    for id in 1..=3 {
-        cluster.restart_gracefully(id, ms(100), KNOWN_LEVEL);
-        cluster.run_for(5 * SECOND);
-    }
+    set(&mut cluster, true);
     wait(&mut cluster, Cluster::requests_have_ended);
     wait(&mut cluster, |cluster| {
         (1..=3).all(|id| state(cluster, id) == Some(true))
     });
-    cluster.restart_gracefully(3, 20 * SECOND, KNOWN_LEVEL);
+    cluster.restart_gracefully(3, 20 * SECOND, NEWEST_LEVEL);
     wait(&mut cluster, |cluster| cluster.control_of(3).is_none());
     set(&mut cluster, false);
     wait(&mut cluster, Cluster::requests_have_ended);
@@ -173,65 +166,5 @@ fn http_api_needs_its_level_and_reaches_a_store_that_was_down() {
     wait(&mut cluster, |cluster| {
         (1..=3).all(|id| state(cluster, id) == Some(false))
     });
-    cluster.finish_clean();
-}
-
-#[test]
-fn policy_change_waits_until_every_store_is_upgraded() {
-    let mut cluster = start(0, ACCESS_LEVEL - 1);
-    add_node_user(&mut cluster, 1);
-    cluster.run_for(10 * SECOND);
-    assert_eq!(policy(&cluster, 1), Some((0, false)));
-    for id in 1..=3 {
-        cluster.restart_gracefully(id, ms(100), KNOWN_LEVEL);
-        cluster.run_for(5 * SECOND);
-    }
-    wait(&mut cluster, |cluster| {
-        policy(cluster, 1) == Some((1, false))
-    });
-    cluster.finish_clean();
-}
-
-#[test]
-fn upgrade_keeps_the_first_common_name_until_an_administrator_changes_it() {
-    let mut cluster = start(0, ACCESS_LEVEL);
-    let mut change = |change| {
-        let (before, _) = policy(&cluster, 1).unwrap();
-        request(&mut cluster, change);
-        wait(&mut cluster, |cluster| {
-            policy(cluster, 1).unwrap().0 > before
-        });
-    };
-    for id in 1..=3 {
-        change(Change::AddUser(AddUser {
-            name: format!("store-{id}"),
-            role: Role::Node.into(),
-        }));
-    }
-    change(Change::Enable(true));
-    let rule = |cluster: &Cluster| {
-        cluster
-            .control_of(1)
-            .unwrap()
-            .cluster()
-            .access()
-            .last_common_name
-    };
-    assert_eq!(rule(&cluster), None, "older stores would drop the field");
-    for id in 1..=3 {
-        cluster.restart_gracefully(id, ms(100), KNOWN_LEVEL);
-        cluster.run_for(5 * SECOND);
-    }
-    for (change, version, is_last) in [
-        (Change::Enable(false), 5, false),
-        (Change::Enable(true), 6, false),
-        (Change::LastCommonName(true), 7, true),
-    ] {
-        request(&mut cluster, change);
-        wait(&mut cluster, |cluster| {
-            policy(cluster, 1).unwrap().0 == version
-        });
-        assert_eq!(rule(&cluster), Some(is_last));
-    }
     cluster.finish_clean();
 }

@@ -5,7 +5,8 @@ use strata_control::Condition;
 use strata_proto::eraftpb::MessageType;
 use strata_proto::metapb::NodeState;
 use strata_proto::stratapb::change_cluster_request::Change;
-use strata_raftstore::KNOWN_LEVEL;
+use strata_raftstore::FLOOR_LEVEL;
+use strata_sim::NEWEST_LEVEL;
 use strata_sim::{Cluster, ClusterOptions, Crash, Disk, FilterAction, Workload};
 
 use crate::common::sleep::awake;
@@ -98,7 +99,7 @@ fn new_cluster_waits_for_all_its_initial_stores() {
 
 #[test]
 fn rolling_upgrade_raises_the_level_only_after_the_last_store() {
-    for (initial_level, seed) in [0, 2, 5].into_iter().zip(1..) {
+    for (initial_level, seed) in [0, FLOOR_LEVEL, FLOOR_LEVEL].into_iter().zip(1..) {
         let mut cluster = started_with(ClusterOptions {
             initial_level,
             ..options(3, seed).with_scheduling()
@@ -107,8 +108,8 @@ fn rolling_upgrade_raises_the_level_only_after_the_last_store() {
         let joined = cluster.join_store();
         for id in [3, 2, 1] {
             cluster.run_for(2 * SECOND);
-            assert_eq!(level(&cluster, id), Some(initial_level));
-            restart(&mut cluster, id, KNOWN_LEVEL);
+            assert_eq!(level(&cluster, id), Some(FLOOR_LEVEL));
+            restart(&mut cluster, id, NEWEST_LEVEL);
         }
         wait(&mut cluster, |cluster| {
             cluster.store_state(joined) == Some(NodeState::Serving)
@@ -121,19 +122,21 @@ fn rolling_upgrade_raises_the_level_only_after_the_last_store() {
 #[test]
 fn lost_store_blocks_an_upgrade_until_it_is_forgotten() {
     let mut cluster = started_with(ClusterOptions {
-        initial_level: 2,
+        initial_level: FLOOR_LEVEL,
         ..options(3, 1)
     });
-    wait(&mut cluster, |cluster| level(cluster, 2) == Some(2));
+    wait(&mut cluster, |cluster| {
+        cluster.store_state(1) == Some(NodeState::Serving)
+    });
     assert!(cluster.start_on_empty_directory(1, ms(1), false));
     for id in [2, 3] {
-        restart(&mut cluster, id, KNOWN_LEVEL);
+        restart(&mut cluster, id, NEWEST_LEVEL);
     }
     cluster.run_for(20 * SECOND);
-    assert_eq!(level(&cluster, 2), Some(2));
+    assert_eq!(level(&cluster, 2), Some(FLOOR_LEVEL));
     cluster.forget_store(1);
     wait(&mut cluster, |cluster| {
-        level(cluster, 2) == Some(KNOWN_LEVEL)
+        level(cluster, 2) == Some(NEWEST_LEVEL)
     });
     cluster.finish_clean();
 }
@@ -177,7 +180,7 @@ fn graceful_stop_transfers_all_leaders_off_the_store() {
     scenario(|cluster| {
         let id = cluster.leader_of(1).unwrap();
         let led = leaders_on(cluster, id) as u64;
-        assert_eq!(restart(cluster, id, KNOWN_LEVEL), 0);
+        assert_eq!(restart(cluster, id, NEWEST_LEVEL), 0);
         assert!(cluster.counters().leaders_evacuated >= led);
     });
 }
@@ -190,7 +193,7 @@ fn graceful_stop_does_not_transfer_leaders_to_a_store_with_a_full_disk() {
         cluster.fill_disk(full);
         cluster.run_for(3 * SECOND);
         let before = leaders_on(cluster, full);
-        assert_eq!(restart(cluster, stopping, KNOWN_LEVEL), 0);
+        assert_eq!(restart(cluster, stopping, NEWEST_LEVEL), 0);
         assert_eq!(leaders_on(cluster, full), before);
     });
 }
@@ -198,7 +201,7 @@ fn graceful_stop_does_not_transfer_leaders_to_a_store_with_a_full_disk() {
 #[test]
 fn no_leader_moves_when_the_whole_cluster_stops() {
     scenario(|cluster| {
-        (1..=3).for_each(|id| cluster.restart_gracefully(id, SECOND, KNOWN_LEVEL));
+        (1..=3).for_each(|id| cluster.restart_gracefully(id, SECOND, NEWEST_LEVEL));
         wait(cluster, |cluster| {
             (1..=3).all(|id| !cluster.store(id).is_up())
         });
@@ -221,8 +224,8 @@ fn hand_over_in_progress_gives_no_leaders_to_a_store_that_stops_too() {
         cluster.pause_store(frozen, 3 * SECOND);
         cluster.run_for(ms(350));
         assert!(leaders_on(cluster, full) > 0, "the hand-over has ended");
-        cluster.restart_gracefully(stopping, SECOND, KNOWN_LEVEL);
-        cluster.restart_gracefully(full, SECOND, KNOWN_LEVEL);
+        cluster.restart_gracefully(stopping, SECOND, NEWEST_LEVEL);
+        cluster.restart_gracefully(full, SECOND, NEWEST_LEVEL);
         wait(cluster, |cluster| !cluster.store(full).is_up());
         assert_eq!(cluster.counters().leaders_evacuated, 0);
     });

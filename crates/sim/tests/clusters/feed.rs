@@ -1,8 +1,7 @@
 //! The change feed. `strata sim --feed` runs more seeds.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures::TryStreamExt;
@@ -15,7 +14,7 @@ use strata_mutator::by_tier;
 use strata_proto::kvrpcpb::{ApiVersion, Context, Mutation, PrewriteRequest};
 use strata_proto::stratapb::{self, ChangesRequest, ChangesResponse, ChangesResume};
 use strata_proto::stratapb::{DataCommand, DeleteRangeCommand, data_command::Body};
-use strata_raftstore::{ERASURE_LEVEL, KNOWN_LEVEL, RequestBody};
+use strata_raftstore::RequestBody;
 use strata_sim::swarm::Plan;
 use strata_sim::{AttemptResult, CallOptions, Cluster, Crash, FilterAction};
 
@@ -386,25 +385,6 @@ fn watch_resumes_with_a_larger_buffer_after_a_large_commit() {
 }
 
 #[test]
-fn watch_is_refused_below_its_cluster_level() {
-    let mut plan = Plan::draw_feed(0);
-    (plan.initial_level, plan.length_ms, plan.strikes) = (Some(10), 2_000, Vec::new());
-    let mut cluster = plan.run_unchecked();
-    let (client, _) = cluster.feed_client();
-    let error =
-        cluster.run_client(async move { client.watch(b"", WatchOptions::default()).await.err() });
-    assert!(
-        error
-            .unwrap()
-            .to_string()
-            .contains("needs cluster level 11")
-    );
-    let mut calls = Calls::new(&mut cluster);
-    calls.request.journal_ms = 60_000;
-    assert_eq!(calls.page(&mut cluster), None);
-}
-
-#[test]
 fn feed_scans_instead_of_repeating_a_range_deletion_from_before_its_cursor() {
     let mut cluster = calm(1, 0, |_, _| ());
     let calls = Calls::new(&mut cluster);
@@ -483,11 +463,11 @@ fn client_leaves_a_leader_that_has_returned_without_its_data() {
     assert_eq!(cluster.run_client(read()), Ok(None));
 }
 
-/// Creates a cluster at the cluster level `initial_level`, without clients or faults. No store
+/// Creates a cluster without clients or faults. No store
 /// synchronizes with region 1 for the first 30 s.
-fn unused_cluster(seed: u64, initial_level: u64) -> Cluster {
+fn unused_cluster(seed: u64) -> Cluster {
     let mut plan = Plan::draw_feed(0);
-    (plan.initial_level, plan.length_ms, plan.strikes) = (Some(initial_level), 0, Vec::new());
+    (plan.initial_level, plan.length_ms, plan.strikes) = (None, 0, Vec::new());
     (plan.seed, plan.stores, plan.replicas, plan.clients.plain) = (seed, 3, 3, 0);
     let txn = plan.txn.as_mut().unwrap();
     (txn.feed, txn.life_time_ms, txn.has_services) = (None, 3 * 3_600_000, false);
@@ -505,58 +485,7 @@ fn read_at(cluster: &mut Cluster, time: Time) -> TxnResult<()> {
 
 #[test]
 fn history_of_a_new_cluster_precedes_its_first_call() {
-    let mut cluster = unused_cluster(0, KNOWN_LEVEL);
+    let mut cluster = unused_cluster(0);
     cluster.run_for(3 * SECOND);
     read_at(&mut cluster, Time::Ago(2 * SECOND)).unwrap();
-}
-
-#[test]
-fn history_of_an_upgraded_cluster_omits_its_unrecorded_erasures() {
-    let term = |cluster: &Cluster| cluster.store(1).entry(1).unwrap().view.term();
-    let is_upgraded = |cluster: &Cluster| {
-        cluster
-            .control_of(1)
-            .unwrap()
-            .cluster()
-            .level_in_use()
-            .get()
-            == KNOWN_LEVEL
-    };
-    // Records, for each seed, whether the scheduler's first leader has led until the end. Only that
-    // leader knows that the cluster was once unused, so both cases must occur.
-    let mut reached = BTreeSet::new();
-    for seed in 0..8 {
-        let mut cluster = unused_cluster(seed, ERASURE_LEVEL - 1);
-        if seed % 2 == 0 {
-            cluster.restart_gracefully(1, Duration::ZERO, KNOWN_LEVEL);
-        }
-        while cluster.leader_of(1).is_none() {
-            assert!(cluster.now() < 10 * SECOND, "seed {seed}: no leader");
-            cluster.run_for(SECOND / 1000);
-        }
-        let leader = cluster.leader_of(1).unwrap();
-        let first_term = cluster.store(leader).entry(1).unwrap().view.term();
-        cluster.run_for(3 * SECOND);
-        if is_upgraded(&cluster) {
-            continue;
-        }
-        commit(&mut cluster, 0..1);
-        let (client, _) = cluster.feed_client();
-        let before = cluster.run_client(async move {
-            let before = client.timestamp().await.unwrap().version();
-            client.destroy_range(OWN.as_bytes(), b"").await.unwrap();
-            before
-        });
-        for id in [leader % 3 + 1, (leader + 1) % 3 + 1, leader] {
-            if !is_upgraded(&cluster) {
-                cluster.restart_gracefully(id, SECOND / 10, KNOWN_LEVEL);
-                cluster.run_for(5 * SECOND);
-            }
-        }
-        let refusal = read_at(&mut cluster, Time::At(before)).unwrap_err();
-        assert!(refusal.to_string().contains("upgraded later"), "{refusal}");
-        read_at(&mut cluster, Time::Ago(Duration::ZERO)).unwrap();
-        reached.insert(term(&cluster) == first_term);
-    }
-    assert_eq!(reached, [false, true].into());
 }

@@ -7,7 +7,8 @@ use strata_control::calls::Call;
 use strata_mutator::by_tier;
 use strata_proto::stratapb::LeaderZones;
 use strata_proto::stratapb::link_quality::Problem;
-use strata_raftstore::{KNOWN_LEVEL, RequestBody};
+use strata_raftstore::RequestBody;
+use strata_sim::NEWEST_LEVEL;
 use strata_sim::{CallOptions, Cluster, Crash, Disk, Link, SteadyLoad};
 
 use crate::common::links::{connect, connect_all, in_zones, leading, problems, terms, topology};
@@ -86,7 +87,7 @@ fn leaders_leave_a_distant_zone_and_stay_away_during_restarts() {
             [2, 60, 60]
         );
         for id in 1..=3 {
-            cluster.restart_gracefully(id, 3 * SECOND, KNOWN_LEVEL);
+            cluster.restart_gracefully(id, 3 * SECOND, NEWEST_LEVEL);
             assert!(
                 !cluster.run_until(15 * SECOND, |cluster| leading(cluster).contains(&3)),
                 "store {id}"
@@ -529,7 +530,7 @@ fn each_relapse_doubles_the_wait_for_leaders_whatever_its_cause() {
 fn planned_restarts_are_no_relapses() {
     three_zones(|cluster| {
         for _ in 0..3 {
-            cluster.restart_gracefully(3, 3 * SECOND, KNOWN_LEVEL);
+            cluster.restart_gracefully(3, 3 * SECOND, NEWEST_LEVEL);
             await_leaders(cluster, 10, &[1, 2]);
             await_leaders(cluster, 30, &[1, 2, 3]);
         }

@@ -7,9 +7,11 @@ use strata_control::Call;
 use strata_mutator::by_tier;
 use strata_proto::stratapb::change_cluster_request::Change;
 use strata_proto::stratapb::update_restore::Action;
-use strata_proto::stratapb::{MergeRegionRequest, MergeStatus, RestoreMarker, UpdateRestore};
-use strata_raftstore::KNOWN_LEVEL;
+use strata_proto::stratapb::{
+    MergeRegionRequest, MergeStatus, RestoreMarker, ScopedRestore, UpdateRestores,
+};
 use strata_scheduler::LeaderState;
+use strata_sim::NEWEST_LEVEL;
 use strata_sim::{ClientOperation, Cluster, ClusterOptions, Crash, Mix, Workload};
 
 use crate::common::{SECOND, appends, ms, seeds_or, started_with};
@@ -22,7 +24,7 @@ const SPLIT_BYTES: u64 = 4_000;
 
 fn start(options: ClusterOptions) -> Cluster {
     let mut cluster = started_with(options.with_scheduling().with_merge_delay(DELAY));
-    if cluster.options.initial_level == KNOWN_LEVEL {
+    if cluster.options.initial_level == NEWEST_LEVEL {
         wait(&mut cluster, |cluster| cluster.why_not_upgraded().is_none());
     }
     cluster
@@ -298,7 +300,7 @@ fn requested_merge_moves_replicas_first_and_survives_a_failover() {
             stores_of(cluster, 2) == stores_of(cluster, 3)
         });
         let leader = cluster.leader_of(1).unwrap();
-        cluster.restart_gracefully(leader, ms(100), KNOWN_LEVEL);
+        cluster.restart_gracefully(leader, ms(100), NEWEST_LEVEL);
         wait(&mut cluster, Cluster::requests_have_ended);
         // Repeat the merge request, because the first request may have been refused while the
         // restarting store was down.
@@ -349,9 +351,12 @@ fn requested_merge_is_refused_if_it_keeps_failing() {
 fn nothing_merges_during_a_restore() {
     let mut cluster = start(ClusterOptions::new(3, 6));
     let marker = |action: Action| {
-        Call::Restore(UpdateRestore {
+        Call::Restores(UpdateRestores {
             action: action.into(),
-            marker: Some(RestoreMarker::default()),
+            restore: Some(ScopedRestore {
+                marker: Some(RestoreMarker::default()),
+                ..ScopedRestore::default()
+            }),
         })
     };
     cluster.call_scheduler(marker(Action::Begin));
@@ -359,7 +364,7 @@ fn nothing_merges_during_a_restore() {
     for _ in 0..2 {
         cluster.run_for(3 * DELAY);
         assert_eq!(regions(&cluster), Some(INITIAL + 1));
-        cluster.restart_gracefully(cluster.leader_of(1).unwrap(), ms(100), KNOWN_LEVEL);
+        cluster.restart_gracefully(cluster.leader_of(1).unwrap(), ms(100), NEWEST_LEVEL);
     }
     cluster.call_scheduler(marker(Action::End));
     wait_for_regions(&mut cluster, INITIAL);
@@ -369,17 +374,13 @@ fn nothing_merges_during_a_restore() {
 #[test]
 fn upgraded_cluster_merges_regions_only_after_merges_are_enabled() {
     let mut cluster = start(ClusterOptions {
-        initial_level: 5,
+        initial_level: 0,
         ..ClusterOptions::new(3, 7)
     });
     cluster.run_for(5 * SECOND);
-    let (source, _) = split(&mut cluster, "b", false);
-    assert_eq!(cluster.current_region(source).strata_keep_until_ms, 0);
-    cluster.merge_region(source);
-    cluster.change_cluster(Change::Merges(true));
-    wait(&mut cluster, Cluster::requests_have_ended);
+    split(&mut cluster, "b", true);
     for id in cluster.store_ids() {
-        cluster.restart_gracefully(id, ms(100), KNOWN_LEVEL);
+        cluster.restart_gracefully(id, ms(100), NEWEST_LEVEL);
         cluster.run_for(5 * SECOND);
     }
     wait(&mut cluster, |cluster| {

@@ -3,17 +3,13 @@
 use strata_control::Call;
 use strata_proto::stratapb::change_access_request::Change;
 use strata_proto::stratapb::{ChangeAccessRequest, ChangeQuota};
-use strata_raftstore::{KNOWN_LEVEL, USAGE_LEVEL};
 use strata_sim::{ClientOperation, Cluster, ClusterOptions, Crash};
 
 use crate::common::{SECOND, move_leader, ms, seeds_or, started_with};
 
 /// Starts a cluster in which the prefixes `a` and `b` each have space for two values.
-fn start(seed: u64, initial_level: u64) -> Cluster {
-    start_with(ClusterOptions {
-        initial_level,
-        ..ClusterOptions::new(3, seed)
-    })
+fn start(seed: u64) -> Cluster {
+    start_with(ClusterOptions::new(3, seed))
 }
 
 fn start_with(options: ClusterOptions) -> Cluster {
@@ -66,7 +62,7 @@ fn within_a_minute(cluster: &mut Cluster, version: u64, expected: &[&str]) {
 #[test]
 fn quota_follows_the_data_of_all_regions_across_leader_changes_and_crashes() {
     for seed in seeds_or(0..3) {
-        let mut cluster = start(seed, KNOWN_LEVEL);
+        let mut cluster = start(seed);
         within_a_minute(&mut cluster, 2, &[]);
         let boundary = strata_keys::memcomparable::encode(b"a2");
         cluster.split_region(cluster.region_of(b"a1").id, vec![boundary.into()]);
@@ -104,7 +100,7 @@ fn quota_follows_the_data_of_all_regions_across_leader_changes_and_crashes() {
 
 #[test]
 fn expired_values_stop_counting_before_they_are_compacted() {
-    let mut cluster = start(0, KNOWN_LEVEL);
+    let mut cluster = start(0);
     for key in ["a1", "a2", "a3"] {
         cluster.must(ClientOperation::PutExpiring(key.into(), value().into(), 30));
     }
@@ -117,18 +113,6 @@ fn expired_values_stop_counting_before_they_are_compacted() {
     }
     within_a_minute(&mut cluster, 5, &["a"]);
     cluster.finish_clean();
-}
-
-#[test]
-fn quota_waits_until_every_store_is_upgraded() {
-    let mut cluster = start(0, USAGE_LEVEL - 1);
-    // Only store 1 is certain to start with the older binary.
-    for id in [3, 2, 1] {
-        cluster.run_for(5 * SECOND);
-        assert!(has_policy(&cluster, 0, &[]));
-        cluster.restart_gracefully(id, ms(100), KNOWN_LEVEL);
-    }
-    within_a_minute(&mut cluster, 2, &[]);
 }
 
 #[test]

@@ -2,9 +2,7 @@
 //! waits for stores that are behind with compactions.
 
 use bytes::Bytes;
-use strata_proto::stratapb::change_cluster_request::Change;
 use strata_proto::stratapb::{Comparison, RawSpace};
-use strata_raftstore::VERIFY_LEVEL;
 use strata_sim::{Cluster, ClusterOptions, Crash, Disk, FaultKind, Faults, Mix, Workload};
 use strata_storage::{Cf, Durability, Engine, WriteBatch, keys, raw_value};
 
@@ -260,17 +258,4 @@ fn comparison_finds_no_difference_during_writes_and_faults() {
         }
         assert!(complete >= 5, "{complete} complete comparisons");
     });
-}
-
-#[test]
-fn comparison_waits_for_the_cluster_level() {
-    let mut options = ClusterOptions::new(3, 0).with_scheduling();
-    options.initial_level = VERIFY_LEVEL - 1;
-    let mut cluster = started_with(options);
-    cluster.change_cluster(Change::Paused(true));
-    cluster.run_for(5 * SECOND);
-    assert_eq!(cluster.verify_region(REGION), None);
-    cluster.heal();
-    cluster.run_for(10 * SECOND);
-    assert_eq!(checksums(&cluster.verify_region(REGION).unwrap()), 3);
 }

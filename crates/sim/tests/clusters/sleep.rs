@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use strata_proto::eraftpb::MessageType;
 use strata_proto::raft_serverpb::{ExtraMessage, ExtraMessageType, RaftMessage};
-use strata_raftstore::{PULSE_LEVEL, PeerChange, PeerChangeKind, RequestBody, SYSTEM_REGION_ID};
+use strata_raftstore::{PeerChange, PeerChangeKind, RequestBody, SYSTEM_REGION_ID};
 use strata_sim::{AttemptResult, CallOptions, Cluster, ClusterOptions, Crash, FilterAction};
 
 use crate::common::peers::change_peers;
@@ -17,7 +17,7 @@ use crate::common::sleep::{
     regions_elect_after_a_quick_restart, total,
 };
 use crate::common::{
-    SECOND, get_at, leader_at, move_leader, ms, put_body, seeds_or, started_with, stored, truncated,
+    SECOND, get_at, leader_at, move_leader, ms, put_body, seeds_or, stored, truncated,
 };
 
 type Sent = Rc<RefCell<Vec<(u64, Option<MessageType>)>>>;
@@ -63,23 +63,6 @@ fn idle_regions_send_no_messages_or_reports_and_get_no_ticks() {
     assert_eq!((sent.take(), reports), (vec![], before.0));
     // Region 1 never sleeps, so each of its three peers gets about 100 ticks in these five seconds.
     assert!(ticks - before.1 <= 303, "{} ticks", ticks - before.1);
-    cluster.finish_clean();
-}
-
-#[test]
-fn regions_stay_awake_until_the_cluster_level_supports_sleep() {
-    let mut cluster = started_with(ClusterOptions {
-        scheduler: true,
-        initial_level: PULSE_LEVEL,
-        ..ClusterOptions::new(3, 1)
-    });
-    cluster.run_for(5 * SECOND);
-    assert_eq!(awake(&cluster), 18);
-    for id in 1..=3 {
-        cluster.restart_gracefully(id, ms(100), strata_raftstore::KNOWN_LEVEL);
-        cluster.run_for(10 * SECOND);
-    }
-    assert!(falls_asleep(&mut cluster));
     cluster.finish_clean();
 }
 

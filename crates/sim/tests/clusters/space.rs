@@ -2,18 +2,14 @@
 
 mod senders;
 
-use strata_raftstore::{Error, PULSE_LEVEL, SYSTEM_REGION_ID};
-use strata_sim::{
-    AttemptResult, CallOptions, ClientOperation, Cluster, ClusterOptions, Crash, Workload,
-};
+use strata_raftstore::{Error, SYSTEM_REGION_ID};
+use strata_sim::{AttemptResult, CallOptions, ClientOperation, Cluster, Crash, Workload};
 
 use crate::common::space::{
     RESERVE, one_of_four_disks_fills, options, replicas_on, settled, small_store_joins,
     writes_within,
 };
-use crate::common::{
-    SECOND, appends, leader_at, ms, put_body, seeds_or, short_logs, started_with, stored,
-};
+use crate::common::{SECOND, appends, leader_at, ms, put_body, seeds_or, short_logs, stored};
 
 /// Amounts of free disk space. At `NEAR_RESERVE`, the scheduler moves replicas off the store. At
 /// `BELOW_RESERVE`, the store counts as short of space. At `BELOW_FLOOR`, less than half of the
@@ -267,27 +263,4 @@ fn deletions_and_elections_succeed_even_if_all_disks_are_full() {
         delete_range(cluster, "b", "c");
         assert_eq!(cluster.get("b1"), None);
     });
-}
-
-#[test]
-fn leader_ignores_full_follower_disks_until_the_cluster_supports_pulses() {
-    for seed in seeds_or(0..2) {
-        let mut cluster = started_with(ClusterOptions {
-            initial_level: PULSE_LEVEL - 1,
-            ..options(3, seed)
-        });
-        cluster.run_for(10 * SECOND);
-        let leader = leader_at(&mut cluster, "a");
-        let followers = (1..=3).filter(|id| *id != leader);
-        (followers.clone()).for_each(|id| cluster.set_free_space(id, BELOW_FLOOR));
-        cluster.run_for(SECOND);
-        let put = ClientOperation::Put("a".into(), "value".into());
-        assert!(cluster.execute_at(leader, put, SECOND).is_some());
-        cluster.set_free_space(leader, BELOW_RESERVE);
-        followers.for_each(|id| cluster.set_free_space(id, PLENTY));
-        cluster.run_for(ms(600));
-        assert_eq!(leader_at(&mut cluster, "a"), leader);
-        assert!(is_refused(&mut cluster, "a"));
-        cluster.finish_clean();
-    }
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use strata_planted_faults::{Fault, assert_tests_detect};
-use strata_raftstore::KNOWN_LEVEL;
+use strata_sim::NEWEST_LEVEL;
 use strata_sim::{Cluster, ClusterOptions, Crash, FilterAction};
 
 pub const FAULTS: &[Fault] = &[
@@ -27,12 +27,12 @@ fn assert_no_violation(cluster: &Cluster) {
 
 /// Store 1 runs an old release, and stops before there is a scheduler to report to.
 fn others_upgrade_before_the_first_report() {
-    let mut cluster = start(2);
+    let mut cluster = start(strata_raftstore::FLOOR_LEVEL);
     let filter = cluster.network.add_filter(|_| FilterAction::Drop);
     cluster.run_for(STEP_TIME);
     cluster.crash_store(1, Crash::Kill);
     for id in [2, 3] {
-        cluster.restart_gracefully(id, STEP_TIME / 10, KNOWN_LEVEL);
+        cluster.restart_gracefully(id, STEP_TIME / 10, NEWEST_LEVEL);
     }
     cluster.run_for(STEP_TIME);
     assert_eq!(cluster.leader_of(1), None);
@@ -43,11 +43,11 @@ fn others_upgrade_before_the_first_report() {
 }
 
 fn whole_cluster_stops() {
-    let mut cluster = start(KNOWN_LEVEL);
+    let mut cluster = start(NEWEST_LEVEL);
     cluster.run_for(STEP_TIME);
     assert_eq!(cluster.why_not_upgraded(), None);
     for id in 1..=3 {
-        cluster.restart_gracefully(id, STEP_TIME, KNOWN_LEVEL);
+        cluster.restart_gracefully(id, STEP_TIME, NEWEST_LEVEL);
     }
     let is_down = |cluster: &Cluster| (1..=3).all(|id| !cluster.store(id).is_up());
     assert!(cluster.run_until(STEP_TIME, is_down));

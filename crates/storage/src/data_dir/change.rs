@@ -8,14 +8,10 @@
 use std::ops::ControlFlow;
 use std::path::Path;
 
-use strata_proto::stratapb::ClusterDecisions;
-
 use super::{DataDir, DataDirError, files};
 use crate::batch::WriteBatch;
 use crate::disk::DiskEngine;
 use crate::engine::{Cf, Direction, Durability, Engine, EngineError, EngineKind, ReadView};
-use crate::keys;
-use crate::record::{self, RecordKind};
 use crate::rocks::{EngineOptions, RaftEngineKind};
 
 /// Size of each batch that is copied.
@@ -50,11 +46,7 @@ pub fn change_raft_engine(
         let _ = files::remove_engine(&new);
         return Err(error);
     }
-    let decisions = keys::cluster_decisions();
-    let kv = &dir.engines().kv;
-    let decisions: Option<ClusterDecisions> =
-        record::get(kv, Cf::Raft, RecordKind::ClusterDecisions, &decisions)?;
-    files::write_format(path, to, decisions.map_or(0, |decisions| decisions.level))?;
+    files::write_format(path, to)?;
     let DataDir { engines, lock, .. } = dir;
     drop(engines);
     let _ = files::remove_engine(&old);

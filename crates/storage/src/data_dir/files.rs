@@ -30,29 +30,10 @@ pub(super) const SPARE_FORMAT_FILE: &str = "FORMAT.spare";
 pub(super) const LOCK_FILE: &str = "LOCK";
 pub(super) const IDENT_FILE: &str = "IDENT";
 const ENGINE_DIRS: [&str; 3] = ["kv", "raft", "raftdb"];
-/// The version in `FORMAT` if the Raft engine is RocksDB. Apart from that engine, the layout is the
-/// same as in [`FORMAT_VERSION`]. The store's identity record contains `FORMAT_VERSION` regardless
-/// of the engine.
-const FORMAT_VERSION_RAFT_DB: u32 = FORMAT_VERSION + 1;
-/// The version in `FORMAT` once the Raft log may contain commands that the first release does not
-/// support. The layout is the same as in [`FORMAT_VERSION`], but the new number makes the first
-/// release refuse to open the directory. If that release did open it, it would reject those
-/// commands during apply and keep running, and its replicas would diverge.
-const FORMAT_VERSION_LATER_COMMANDS: u32 = FORMAT_VERSION + 2;
-/// The versions in `FORMAT` from cluster level 4 on: 7 for the `rocksdb` Raft engine, and 8 for
-/// `log`. From that level on, the data engine may have column families that older binaries cannot
-/// open.
-const FORMAT_VERSION_TRANSACTIONS: u32 = 7;
-const FORMAT_VERSION_TRANSACTIONS_LOG: u32 = 8;
-/// The first cluster level that supports transactions. From this level on, `FORMAT` has at least
-/// version 7.
-pub const TRANSACTION_LEVEL: u64 = 4;
-/// The versions in `FORMAT` once the data engine may have blob files: 9 for the `rocksdb` Raft engine,
-/// and 10 for `log`.
-const FORMAT_VERSION_BLOBS: u32 = 9;
-const FORMAT_VERSION_BLOBS_LOG: u32 = 10;
-/// The first cluster level with those versions. Below it, a node may still be rolled back.
-pub const BLOB_LEVEL: u64 = 11;
+/// The versions that this binary writes to `FORMAT`: 9 for the `rocksdb` Raft engine, and 10 for `log`.
+/// The store's identity record contains [`FORMAT_VERSION`] regardless.
+const FORMAT_VERSION_RAFT_DB: u32 = 9;
+const FORMAT_VERSION_LOG: u32 = 10;
 /// The word that precedes the version in `FORMAT`.
 const FORMAT_WORD: &str = "strata";
 /// Maximum number of bytes read from `FORMAT` and `LOCK`.
@@ -114,24 +95,19 @@ fn version_in(text: &str) -> Option<u32> {
 
 /// Returns whether every binary that accepts the directory's format can handle blob files.
 pub(super) fn allows_blobs(path: &Path) -> Result<bool, DataDirError> {
-    Ok(format_text(path)?.and_then(|text| version_in(&text)) >= Some(FORMAT_VERSION_BLOBS))
+    Ok(format_text(path)?.and_then(|text| version_in(&text)) >= Some(FORMAT_VERSION_RAFT_DB))
 }
 
 fn parse_format(path: &Path, text: String) -> Result<Option<RaftEngineKind>, DataDirError> {
     match version_in(&text) {
-        Some(
-            FORMAT_VERSION
-            | FORMAT_VERSION_LATER_COMMANDS
-            | FORMAT_VERSION_TRANSACTIONS_LOG
-            | FORMAT_VERSION_BLOBS_LOG,
-        ) => Ok(Some(RaftEngineKind::Log)),
-        Some(FORMAT_VERSION_RAFT_DB | FORMAT_VERSION_TRANSACTIONS | FORMAT_VERSION_BLOBS) => {
-            Ok(Some(RaftEngineKind::RocksDb))
-        }
-        Some(found) if found > FORMAT_VERSION_BLOBS_LOG => Err(DataDirError::NewerFormat {
+        // The earlier versions have the same layout. Each kept older binaries from a directory that
+        // could hold commands or column families that they did not know.
+        Some(FORMAT_VERSION | 4 | 8 | FORMAT_VERSION_LOG) => Ok(Some(RaftEngineKind::Log)),
+        Some(3 | 7 | FORMAT_VERSION_RAFT_DB) => Ok(Some(RaftEngineKind::RocksDb)),
+        Some(found) if found > FORMAT_VERSION_LOG => Err(DataDirError::NewerFormat {
             dir: path.to_owned(),
             found,
-            known: FORMAT_VERSION_BLOBS_LOG,
+            known: FORMAT_VERSION_LOG,
         }),
         Some(found) if (1..FORMAT_VERSION).contains(&found) => {
             check_version(path, found).map(|()| None)
@@ -188,30 +164,13 @@ pub(super) fn has_raft_engine(dir: &Path, kind: RaftEngineKind) -> bool {
     }
 }
 
-/// Writes `FORMAT` with the version for Raft engine `raft` and cluster level `level`. In a new
-/// directory, the file is written before the engines are created. In an existing directory, passing
-/// a different `raft` switches the directory to that Raft engine.
-pub(super) fn write_format(
-    path: &Path,
-    raft: RaftEngineKind,
-    level: u64,
-) -> Result<(), DataDirError> {
-    // The format changes before the level is recorded, so blob files may exist at a lower level.
-    let level = if allows_blobs(path)? {
-        level.max(BLOB_LEVEL)
-    } else {
-        level
-    };
-    let version = match (raft, level) {
-        (RaftEngineKind::Log, BLOB_LEVEL..) => FORMAT_VERSION_BLOBS_LOG,
-        (RaftEngineKind::RocksDb, BLOB_LEVEL..) => FORMAT_VERSION_BLOBS,
-        (RaftEngineKind::Log, TRANSACTION_LEVEL..) => FORMAT_VERSION_TRANSACTIONS_LOG,
-        (RaftEngineKind::RocksDb, TRANSACTION_LEVEL..) => FORMAT_VERSION_TRANSACTIONS,
-        (RaftEngineKind::Log, 0) => FORMAT_VERSION,
-        (RaftEngineKind::Log, _) => FORMAT_VERSION_LATER_COMMANDS,
-        // The first release cannot open the RocksDB Raft engine at all, so this engine needs only
-        // one format version for all cluster levels below `TRANSACTION_LEVEL`.
-        (RaftEngineKind::RocksDb, _) => FORMAT_VERSION_RAFT_DB,
+/// Writes `FORMAT` with the current version for Raft engine `raft`. In a new directory, the file is
+/// written before the engines are created. In an existing directory, passing a different `raft`
+/// switches the directory to that Raft engine.
+pub(super) fn write_format(path: &Path, raft: RaftEngineKind) -> Result<(), DataDirError> {
+    let version = match raft {
+        RaftEngineKind::Log => FORMAT_VERSION_LOG,
+        RaftEngineKind::RocksDb => FORMAT_VERSION_RAFT_DB,
     };
     let text = format!("{FORMAT_WORD} {version}\n");
     write_if_different(path, SPARE_FORMAT_FILE, &text)?;

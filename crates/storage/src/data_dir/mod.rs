@@ -50,7 +50,6 @@ use files::DataDirLock;
 pub use change::change_raft_engine;
 pub use discard::discard_unadmitted;
 pub use error::DataDirError;
-pub use files::{BLOB_LEVEL, TRANSACTION_LEVEL};
 pub use reader::DataDirReader;
 pub use salvage::SalvagedDir;
 
@@ -141,7 +140,7 @@ impl DataDir {
         let raft_engine = match files::read_format(path)? {
             Some(found) => found,
             None => {
-                files::write_format(path, options.raft_engine, 0)?;
+                files::write_format(path, options.raft_engine)?;
                 options.raft_engine
             }
         };
@@ -268,13 +267,13 @@ impl DataDir {
         Ok(())
     }
 
-    /// Updates `FORMAT` for the cluster level `level`. Older binaries, which could misread data
-    /// written at that level, then refuse to open the directory.
+    /// Gives the directory of an older release the current format. Binaries that could misread what
+    /// is written from now on then refuse to open it.
     ///
     /// # Errors
     /// If the file cannot be written.
-    pub fn mark_level(&self, level: u64) -> Result<(), DataDirError> {
-        files::write_format(&self.path, self.raft_engine, level)?;
+    pub fn upgrade_format(&self) -> Result<(), DataDirError> {
+        files::write_format(&self.path, self.raft_engine)?;
         self.follow_format()
     }
 

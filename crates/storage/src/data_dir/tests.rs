@@ -139,7 +139,7 @@ fn open_creates_missing_parent_dirs() {
     drop(open(&path, &expected()).unwrap());
     assert_eq!(
         fs::read_to_string(path.join("FORMAT")).unwrap(),
-        "strata 2\n"
+        "strata 10\n"
     );
 }
 
@@ -473,14 +473,12 @@ fn bad_input_dir_on_a_read_only_mount_is_refused() {
 #[test]
 fn blob_files_are_written_only_in_a_format_that_earlier_releases_refuse() {
     let dir = initialised();
-    for (level, format, blob_files) in [
-        (Some(BLOB_LEVEL - 1), 8, 0),
-        (Some(BLOB_LEVEL), 10, 2),
-        (None, 10, 4),
-        (Some(BLOB_LEVEL - 1), 10, 6),
-    ] {
+    fs::write(dir.path().join("FORMAT"), "strata 8\n").unwrap();
+    for (upgrades, format, blob_files) in [(false, 8, 0), (true, 10, 2), (false, 10, 4)] {
         let opened = open(dir.path(), &expected()).unwrap();
-        level.inspect(|level| opened.mark_level(*level).unwrap());
+        if upgrades {
+            opened.upgrade_format().unwrap();
+        }
         let kv = opened.engines().kv.as_kv().unwrap();
         let mut batch = crate::WriteBatch::new();
         for cf in [crate::Cf::Raw, crate::Cf::Default2] {
@@ -490,7 +488,7 @@ fn blob_files_are_written_only_in_a_format_that_earlier_releases_refuse() {
         kv.flush().unwrap();
         let files = kv.live_tables().unwrap().into_iter();
         let blobs = files.filter(|file| file.path.extension().unwrap() == "blob");
-        assert_eq!(blobs.count(), blob_files, "{level:?}");
+        assert_eq!(blobs.count(), blob_files);
         let found = fs::read_to_string(dir.path().join("FORMAT")).unwrap();
         assert_eq!(found, format!("strata {format}\n"));
     }

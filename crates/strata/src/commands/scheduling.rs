@@ -73,16 +73,8 @@ async fn get(global: &Global, only: Option<&str>) -> Outcome {
     let list = admin.scheduling().await?.stores.unwrap_or_default();
     let api_v1 = api_v1_name(admin.status().await?.api_v1());
     let on_or_off = |is_on: bool| if is_on { "on" } else { "off" }.to_owned();
-    let http_api = match admin.http_api().await {
-        // The node runs an older version.
-        Err(strata_client::Error::Refused { .. }) => false,
-        enabled => enabled?,
-    };
-    let zones = match admin.topology().await {
-        // The node runs an older version.
-        Err(strata_client::Error::Refused { .. }) => Vec::new(),
-        topology => topology?.leader_zones,
-    };
+    let http_api = admin.http_api().await?;
+    let zones = admin.topology().await?.leader_zones;
     let zones_text = if zones.is_empty() {
         NO_ZONE.to_owned()
     } else {

@@ -136,9 +136,9 @@ fn append_rollback(
     let mut record = Write::rollback(start_ts);
     // Ignore errors from reading the history, so that a corrupt record does not prevent the
     // rollback.
-    let history = match reader.writes_pointers.then(|| reader.history(key)) {
-        Some(Err(Error::NotCached)) => return Err(Error::NotCached),
-        history => history.and_then(Result::ok).unwrap_or_default(),
+    let history = match reader.history(key) {
+        Err(Error::NotCached) => return Err(Error::NotCached),
+        history => history.unwrap_or_default(),
     };
     // Write no pointer if the key holds another transaction's prewritten lock. That transaction may
     // commit at a timestamp between the rollback records, and reads that follow the pointer would

@@ -28,7 +28,7 @@ use parking_lot::Mutex;
 use strata_planted_faults::planted;
 use strata_proto::stratapb::GcReport;
 use strata_proto::stratapb::coordinate_request::Body;
-use strata_raftstore::{ReadClass, TRANSACTION_LEVEL};
+use strata_raftstore::ReadClass;
 
 pub(crate) use live::LiveTransactions;
 use pace::{Pace, Rests};
@@ -117,9 +117,6 @@ impl TxnService {
     }
 
     async fn report(&self, progress: &Mutex<Progress>) {
-        if self.host.cluster().level() < TRANSACTION_LEVEL {
-            return;
-        }
         let oldest_live = self.live.oldest(self.host.now(), self.safe_points().txn);
         let mut report = {
             let progress = progress.lock();

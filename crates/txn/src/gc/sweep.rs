@@ -17,7 +17,7 @@ use futures::stream::{self, StreamExt};
 use parking_lot::Mutex;
 use strata_proto::kvrpcpb::LockInfo;
 use strata_proto::stratapb::OldLock;
-use strata_raftstore::{ReadClass, TRANSACTION_LEVEL};
+use strata_raftstore::ReadClass;
 
 use super::STEP_TIME;
 use crate::command::resolve_lock::{Found, find};
@@ -107,9 +107,6 @@ impl TxnService {
         loop {
             let next = self.host.now() + self.options.gc.sweep_interval();
             self.host.sleep_until(next).await;
-            if self.host.cluster().level() < TRANSACTION_LEVEL {
-                continue;
-            }
             let locked = std::mem::take(&mut *self.locked_regions.0.lock());
             regions.update(self.host.cluster().led_regions(), locked);
             let (due, unresolved) = (std::mem::take(&mut regions.due), &Unresolved::default());

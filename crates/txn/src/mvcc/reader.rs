@@ -7,7 +7,7 @@ use bytes::Bytes;
 use strata_keys::memcomparable;
 use strata_proto::metapb::Region;
 use strata_proto::stratapb::ChangedFamily;
-use strata_raftstore::{ROLLBACK_POINTER_LEVEL, family_cf};
+use strata_raftstore::family_cf;
 use strata_storage::keys::{self, TIMESTAMP_BYTES, mvcc_key};
 use strata_storage::{Direction, ReadView};
 
@@ -87,9 +87,6 @@ pub(crate) struct Reader<'a> {
     pub view: &'a dyn ReadView,
     api: Api,
     pub region: &'a Region,
-    /// Whether the cluster level allows new rollback records to carry a pointer to the preceding
-    /// commit.
-    pub writes_pointers: bool,
     /// The number of records that scans may still visit. Once it reaches zero, a scan fails with
     /// `NotCached`, and the command is run again on a reader thread.
     steps_left: Cell<usize>,
@@ -106,7 +103,6 @@ impl<'a> Reader<'a> {
             view,
             api,
             region,
-            writes_pointers: false,
             steps_left: Cell::new(steps_max),
         }
     }
@@ -114,13 +110,6 @@ impl<'a> Reader<'a> {
     /// Returns the number of records that scans may still visit.
     pub(crate) fn steps_left(&self) -> usize {
         self.steps_left.get()
-    }
-
-    pub(crate) fn at_level(self, cluster_level: u64) -> Self {
-        Reader {
-            writes_pointers: cluster_level >= ROLLBACK_POINTER_LEVEL,
-            ..self
-        }
     }
 
     /// Returns a reader of the same snapshot for any API version.

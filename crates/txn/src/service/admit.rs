@@ -1,5 +1,4 @@
-//! Decides whether a request is served, based on the cluster level, the API v1 mode and the key
-//! format.
+//! Decides whether a request is served, based on the API v1 mode and the key format.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -11,7 +10,7 @@ use strata_proto::kvrpcpb::{ApiVersion, Context, IsolationLevel};
 use strata_proto::metapb::Region;
 use strata_proto::refusal::{V1_HOLDS_RAW, V1_IS_RAW};
 use strata_proto::stratapb::Version1Use;
-use strata_raftstore::{InvalidRequest, KeyRanges, RequestHeader, TRANSACTION_LEVEL};
+use strata_raftstore::{InvalidRequest, KeyRanges, RequestHeader};
 
 use super::TxnService;
 use crate::concurrency::KeySet;
@@ -23,11 +22,8 @@ use crate::timestamp::Timestamp;
 /// transactional. That mode has a cost for raw data: a region cannot split between raw keys that
 /// share their first eight bytes.
 pub const RAW_V1_BYTES_MAX: u64 = 64 << 20;
-/// Polling interval while a request waits for region 1 to raise the cluster level or set the API v1
-/// mode.
-const DECISION_POLL: Duration = Duration::from_millis(10);
-/// How long a request waits for region 1 to raise the cluster level or set the API v1 mode. After
-/// this time the request fails, and the client retries.
+/// How long a request waits for region 1 to set the API v1 mode. After this time the request
+/// fails, and the client retries.
 const DECISION_WAIT: Duration = Duration::from_millis(1500);
 /// The largest value to which the key size limit can be set. Existing keys are checked against this
 /// value, because the configured limit may have been higher when they were written.
@@ -132,9 +128,6 @@ impl TxnService {
         if context.stale_read {
             return Err(Error::Refused(Refusal::StaleRead));
         }
-        if self.host.cluster().level() < TRANSACTION_LEVEL {
-            Box::pin(self.await_level(deadline)).await?;
-        }
         if api == Api::V1 && self.host.cluster().v1_use() == Version1Use::Raw {
             return Err(v1_is_raw());
         }
@@ -160,27 +153,6 @@ impl TxnService {
                 committed: context.committed_locks,
             },
         })
-    }
-
-    /// Waits until the cluster level supports transactions. A timeout normally returns a retryable
-    /// error, because a new or recently upgraded cluster reaches that level soon. The error is
-    /// permanent only if some store still runs an earlier release.
-    async fn await_level(&self, deadline: Duration) -> Result<()> {
-        let until = deadline.min(self.host.now() + DECISION_WAIT);
-        if let Some(store_id) = self.host.cluster().outdated_store(until).await {
-            return Err(Error::abort(format!(
-                "transactions are not available: store {store_id} runs an earlier version; upgrade it, or remove it if it is lost"
-            )));
-        }
-        match self
-            .poll(until, || self.host.cluster().level() >= TRANSACTION_LEVEL)
-            .await
-        {
-            true => Ok(()),
-            false => Err(Error::unavailable(
-                InvalidRequest::TransactionsNotYet.to_string(),
-            )),
-        }
     }
 
     /// Returns whether a client with grants was refused because of [`RAW_V1_BYTES_MAX`]. The raw
@@ -217,15 +189,6 @@ impl TxnService {
                 "region 1 has not decided yet that API v1 keys are transactional",
             )),
         }
-    }
-
-    async fn poll(&self, until: Duration, condition: impl Fn() -> bool) -> bool {
-        while !condition() && self.host.now() < until {
-            self.host
-                .sleep_until(until.min(self.host.now() + DECISION_POLL))
-                .await;
-        }
-        condition()
     }
 
     /// Checks a new key against the current size limit. Existing keys are exempt, because the limit

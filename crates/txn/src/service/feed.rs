@@ -16,7 +16,7 @@ use strata_proto::stratapb::{
     ChangesRequest, ChangesResponse, FeedCursor, FeedLock, FeedRange, FeedSpace, SurveyRequest,
     SurveyResponse, SurveyedReplica,
 };
-use strata_raftstore::{FEED_LEVEL, Journal, ReadClass};
+use strata_raftstore::{Journal, ReadClass};
 use strata_storage::{keys, read_apply_state, read_region_state};
 
 use super::admit::STORED_KEY_BYTES_MAX;
@@ -88,11 +88,6 @@ impl TxnService {
             return Err(Error::abort(
                 "expected ranges that are not empty, in distinct and ascending key spaces",
             ));
-        }
-        if self.host.cluster().level() < FEED_LEVEL {
-            return Err(Error::unavailable(format!(
-                "the store has not reached cluster level {FEED_LEVEL}"
-            )));
         }
         let time = JOURNAL_TIME_MAX.min(Duration::from_millis(journal_ms));
         if !time.is_zero() {

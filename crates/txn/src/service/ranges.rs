@@ -9,7 +9,7 @@ use strata_keys::memcomparable;
 use strata_proto::kvrpcpb::*;
 use strata_proto::stratapb::Erasure;
 use strata_proto::stratapb::coordinate_request::Body;
-use strata_raftstore::{ERASURE_LEVEL, ReadClass};
+use strata_raftstore::ReadClass;
 
 use super::admit::{check_commit_order, check_in_region};
 use super::{Target, TxnService};
@@ -241,7 +241,7 @@ impl TxnService {
         let batch = computed.await?;
         // Record the erasure first, so that whoever misses the data finds the record. Keep the latch
         // meanwhile, so that whoever finds the record can await the outcome with `notify_only`.
-        if !batch.changes.is_empty() && self.host.cluster().followed_level() >= ERASURE_LEVEL {
+        if !batch.changes.is_empty() {
             let deadline = target.deadline().min(self.host.now() + RECORD_TIME);
             let recorded = self.host.coordinate(Body::Erase(erasure), deadline).await;
             recorded.map_err(|why| {

@@ -149,12 +149,14 @@ impl TxnService {
         deadline: std::time::Duration,
         command: impl Fn(&Reader<'_>) -> Result<T> + Send + 'static,
     ) -> Result<T> {
-        let (store, api, level) = (&snapshot.store, snapshot.api, self.host.cluster().level());
+        let (store, api) = (&snapshot.store, snapshot.api);
         if class == ReadClass::Point {
-            match command(
-                &Reader::new(&Cached(&*store.view), api, &store.region, INLINE_STEPS_MAX)
-                    .at_level(level),
-            ) {
+            match command(&Reader::new(
+                &Cached(&*store.view),
+                api,
+                &store.region,
+                INLINE_STEPS_MAX,
+            )) {
                 Err(Error::NotCached) => {}
                 result => return result,
             }
@@ -163,7 +165,7 @@ impl TxnService {
         let job = move || {
             if !reply.is_canceled() {
                 let reader = Reader::new(&*store.view, api, &store.region, usize::MAX);
-                drop(reply.send(command(&reader.at_level(level))));
+                drop(reply.send(command(&reader)));
             }
         };
         self.host.run_read(class, Box::new(job))?;

@@ -4,12 +4,9 @@ mod offload;
 mod protocol;
 
 use bytes::Bytes;
-use strata_proto::{kvrpcpb, metapb, stratapb};
+use strata_proto::{kvrpcpb, metapb};
 use strata_tests::steps::direct::{get, place, put, region_error, store};
-use strata_tests::{Cluster, ClusterOptions, strata};
-use tokio::io::AsyncWriteExt;
-use tokio::net::TcpListener;
-use tonic_prost::prost::Message;
+use strata_tests::{Cluster, strata};
 
 const KEY: &[u8] = b"a-key";
 
@@ -25,86 +22,13 @@ async fn assert_untouched(cluster: &Cluster, value: Option<&[u8]>) {
     cluster.assert_replicas_equal().await;
 }
 
-/// Impersonates store 3 to keep the cluster at level 0, where newer features are disabled. The fake
-/// store accepts the other stores' handshakes, but never reports which level it supports.
-async fn hold_level(listener: TcpListener) {
-    let reply = stratapb::StoreReply {
-        store_id: 3,
-        incarnation: 1,
-        ..Default::default()
-    }
-    .encode_to_vec();
-    while let Ok((mut socket, _)) = listener.accept().await {
-        let _ = socket.write_u32_le(reply.len() as u32).await;
-        let _ = socket.write_all(&reply).await;
-        tokio::spawn(async move { tokio::io::copy(&mut socket, &mut tokio::io::sink()).await });
-    }
-}
-
 #[tokio::test(flavor = "multi_thread")]
-async fn bad_input_empty_key_is_refused_until_all_nodes_support_it() {
-    let mut cluster = Cluster::prepare(ClusterOptions::default().stable());
-    let held = tokio::spawn(hold_level(
-        TcpListener::bind(cluster.address(3)).await.unwrap(),
-    ));
-    (1..=2).for_each(|id| cluster.start_node(id));
-    cluster.wait_ready().await;
-    held.abort();
-    let client = cluster.client().await;
-    let place = place(&cluster, &client, b"").await;
-    let mut store = store(&cluster, place.store_id).await;
-    let context = &place.context;
-    let written = store
-        .raw_put(put(context, b"", b"v"))
-        .await
-        .unwrap()
-        .into_inner();
-    assert!(!written.error.is_empty(), "{written:?}");
-    let read = store.raw_get(get(context, b"")).await.unwrap().into_inner();
-    assert!(read.not_found && read.error.is_empty(), "{read:?}");
-    let deleted = kvrpcpb::RawDeleteRequest {
-        context: Some(context.clone()),
-        ..Default::default()
-    };
-    let deleted = store.raw_delete(deleted).await.unwrap().into_inner();
-    assert!(!deleted.error.is_empty(), "{deleted:?}");
-    let pair = |key: &'static [u8]| kvrpcpb::KvPair {
-        key: Bytes::from_static(key),
-        value: Bytes::from_static(b"v"),
-        ..Default::default()
-    };
-    let batch = kvrpcpb::RawBatchPutRequest {
-        context: Some(context.clone()),
-        pairs: vec![pair(KEY), pair(b"")],
-        ..Default::default()
-    };
-    let batch = store.raw_batch_put(batch).await.unwrap().into_inner();
-    assert!(!batch.error.is_empty(), "{batch:?}");
-    // A batch get response has no error field, so the invalid key is reported as absent.
-    let many = kvrpcpb::RawBatchGetRequest {
-        context: Some(context.clone()),
-        keys: vec![Bytes::new()],
-        ..Default::default()
-    };
-    let many = store.raw_batch_get(many).await.unwrap().into_inner();
-    assert!(
-        many.pairs.is_empty() && many.region_error.is_none(),
-        "{many:?}"
-    );
+async fn bad_input_empty_key_is_an_ordinary_key() {
+    let cluster = Cluster::start_stable().await;
     let flag = cluster.endpoints_flag();
-    // The CLI passes the empty key to the cluster without validating it. Once store 3 is removed,
-    // all remaining nodes support the empty key, so the cluster accepts it.
     let kv = |args: &[&str]| strata(&[&["--endpoints", &flag, "kv"], args].concat(), b"");
     kv(&["get", ""]).expect(1);
-    kv(&["put", "", "v"]).expect(3);
-    strata_tests::eventually_sync("the empty key to be written", || {
-        strata(&["--endpoints", &flag, "store", "forget", "3"], b"");
-        match kv(&["put", "", "v"]) {
-            written if written.code == 0 => Ok(()),
-            refused => Err(refused.expect(3)),
-        }
-    })
-    .await;
+    kv(&["put", "", "v"]).expect(0);
     kv(&["append", "", "w"]).expect(0);
     kv(&["cas", "", "--old", "vw", "--new", "x"]).expect(0);
     assert_eq!(kv(&["get", ""]).expect(0).stdout, "x\n");

@@ -1,4 +1,4 @@
-//! Rolling upgrades from the binaries of earlier releases.
+//! Rolling upgrades from the binary of the latest release.
 
 mod bank;
 mod bulk;

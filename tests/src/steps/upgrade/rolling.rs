@@ -1,4 +1,4 @@
-//! Rolling upgrade from version 0.3.0 or later to this version and back, under raw, transactional
+//! Rolling upgrade from the latest release to this version and back, under raw, transactional
 //! and bulk load.
 
 use crate::{Cluster, ClusterOptions, Load, LoadOptions, eventually_sync, strata};
@@ -91,12 +91,7 @@ pub async fn upgrade_and_roll_back(commit: &str) {
         } else {
             assert_eq!(cluster.ended(id).await.code(), Some(3));
             let output = cluster.output(id);
-            // The levels from 12 on have no data format of their own.
-            let refusal = if released_level < 11 {
-                "is newer than 8"
-            } else {
-                &format!("supports only up to {released_level};")
-            };
+            let refusal = &format!("supports only up to {released_level};");
             assert!(output.contains(refusal), "{output}");
         }
         cluster.spec_mut(id).binary = None;

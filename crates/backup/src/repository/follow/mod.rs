@@ -25,7 +25,6 @@ use strata_access::find_keyspace;
 use strata_client::RawClient;
 use strata_client::txn::feed::FeedError;
 use strata_proto::stratapb::{ArchiveHeader, BackupReport, ClockReading, HistoryMark, Version1Use};
-use strata_raftstore::ERASURE_LEVEL;
 use tokio::sync::{Mutex, Notify};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -105,10 +104,7 @@ async fn connect(
     selection: Selection,
     options: &FollowOptions,
 ) -> Result<Live> {
-    let cluster = Cluster::at_any_level(client);
-    cluster
-        .await_level(ERASURE_LEVEL, |_| FeedError::OldCluster.into())
-        .await?;
+    let cluster = Cluster::new(client);
     let mut identity = ArchiveHeader {
         id: options.run_id,
         cluster_id: client.scheduler().cluster_id(),

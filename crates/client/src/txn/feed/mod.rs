@@ -60,7 +60,7 @@ pub enum FeedError {
         /// The GC safe point, or the beginning of the record of erasures.
         oldest_ts: u64,
     },
-    /// The cluster level is below 11. A new cluster reaches it within seconds.
+    /// The cluster keeps no record of erasures, because a node runs an old release.
     #[error("{}: upgrade all nodes, and see `strata status`", NEEDS_LEVEL.about("following changes", 11))]
     OldCluster,
     /// The cluster refused a call, for example for lack of a grant.

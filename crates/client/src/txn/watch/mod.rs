@@ -143,7 +143,7 @@ impl TxnClient {
     /// ```
     ///
     /// # Errors
-    /// [`TxnError::Refused`] below cluster level 11, and [`TxnError::InvalidArgument`] if `since` is
+    /// [`TxnError::InvalidArgument`] if `since` is
     /// in the future or after `until`. The stream fails with `Refused` if it lacks a grant, falls
     /// more than `gc.life-time` behind, or its keyspace or cluster is deleted, replaced or reverted.
     pub async fn watch(&self, prefix: &[u8], options: WatchOptions) -> TxnResult<Watch> {

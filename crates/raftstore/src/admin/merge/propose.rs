@@ -11,9 +11,7 @@ use super::apply::is_allowed;
 use super::is_pair;
 use crate::admin::AdminCommand;
 use crate::error::{Error, InvalidRequest};
-use crate::level::MERGE_LEVEL;
 use crate::local_regions::{SYSTEM_REGION_ID, find_peer};
-use crate::options::StoreOptions;
 use crate::peer::Peer;
 use crate::peer::context::StepContext;
 
@@ -23,18 +21,11 @@ use crate::peer::context::StepContext;
 const CLOCK_LEAD_MAX_MS: u64 = 1000;
 
 /// Validates a requested merge step as far as possible without the region's state.
-pub(crate) fn check_merge_form(
-    options: &StoreOptions,
-    region_id: u64,
-    command: &MergeCommand,
-) -> Result<(), Error> {
+pub(crate) fn check_merge_form(region_id: u64, command: &MergeCommand) -> Result<(), Error> {
     let attempt = command.attempt.unwrap_or_default();
     let is_complete = attempt.source_id.min(attempt.target_id) > SYSTEM_REGION_ID
         && attempt.source_id != attempt.target_id
         && attempt.source_epoch.is_some();
-    if options.cluster_level.get() < MERGE_LEVEL {
-        return Err(refused(region_id, "not every node runs this version"));
-    }
     if !is_complete || matches!(command.step(), Step::Unspecified | Step::Seal) {
         return Err(refused(region_id, "the request is malformed"));
     }

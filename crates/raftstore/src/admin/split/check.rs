@@ -15,7 +15,6 @@ use std::time::Duration;
 use strata_storage::Engine;
 
 use super::uncompressed::MERGEABLE_PART;
-use crate::level::SPLIT_LEVEL;
 use crate::local_regions::{SYSTEM_REGION_ID, range_version};
 use crate::message::job::RegionJob;
 use crate::message::split::{Measured, SplitCause, SplitProposal};
@@ -51,10 +50,7 @@ impl<E: Engine> Peer<E> {
     }
 
     pub(crate) fn splits_by_size(&self, options: &StoreOptions) -> bool {
-        self.leads()
-            && self.region.id != SYSTEM_REGION_ID
-            && options.region_split_bytes > 0
-            && options.cluster_level.get() >= SPLIT_LEVEL
+        self.leads() && self.region.id != SYSTEM_REGION_ID && options.region_split_bytes > 0
     }
 
     /// Schedules a measurement if one is due.

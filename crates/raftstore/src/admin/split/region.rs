@@ -19,7 +19,6 @@ use strata_proto::metapb::{Peer, Region, RegionEpoch};
 use strata_proto::raft_cmdpb::{BatchSplitRequest, SplitRequest};
 
 use crate::error::{Error, InvalidRequest, SplitError};
-use crate::level::SPLIT_LEVEL;
 use crate::local_regions::{SYSTEM_REGION_ID, is_joint};
 use crate::options::StoreOptions;
 
@@ -35,9 +34,6 @@ pub(crate) fn check_split_form(
     let invalid = |cause| InvalidRequest::Split { region_id, cause };
     if region_id == SYSTEM_REGION_ID {
         return Err(invalid(SplitError::SystemRegion).into());
-    }
-    if options.cluster_level.get() < SPLIT_LEVEL {
-        return Err(invalid(SplitError::NotYet).into());
     }
     check_split_keys(split_keys).map_err(invalid)?;
     if let Some(key) = split_keys.iter().find(|key| !may_be_boundary(key)) {

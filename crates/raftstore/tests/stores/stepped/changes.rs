@@ -4,20 +4,11 @@
 use std::sync::mpsc::Receiver;
 
 use strata_proto::stratapb::{ChangedFamily, EngineChange};
-use strata_raftstore::{
-    Changes, ClusterLevel, InvalidRequest, RegionSnapshot, TRANSACTION_LEVEL, family_cf,
-};
+use strata_raftstore::{Changes, RegionSnapshot, family_cf};
 use strata_storage::keys::{data_key, mvcc_key};
 use strata_storage::{Cf, ReadView};
 
 use super::*;
-
-fn options() -> StoreOptions {
-    StoreOptions {
-        cluster_level: ClusterLevel::new(TRANSACTION_LEVEL),
-        ..StoreOptions::default()
-    }
-}
 
 /// Starts three stores and takes a snapshot of the region that holds the test keys.
 fn start(options: StoreOptions) -> (Cluster, RegionSnapshot) {
@@ -80,7 +71,7 @@ fn transfer(cluster: &mut Cluster, region_id: u64, to_store_id: u64) {
 
 #[test]
 fn changes_are_applied_on_every_replica() {
-    let (mut cluster, before) = start(options());
+    let (mut cluster, before) = start(StoreOptions::default());
     let families = [
         ChangedFamily::Default,
         ChangedFamily::Lock,
@@ -126,7 +117,7 @@ fn changes_are_applied_on_every_replica() {
 
 #[test]
 fn only_the_leader_of_a_user_region_serves_read_snapshots() {
-    let (mut cluster, snapshot) = start(options());
+    let (mut cluster, snapshot) = start(StoreOptions::default());
     let region_id = snapshot.region.id;
     let response = cluster.send(
         cluster.leader(region_id).unwrap() % 3 + 1,
@@ -144,7 +135,7 @@ fn only_the_leader_of_a_user_region_serves_read_snapshots() {
 
 #[test]
 fn new_leader_applies_old_entries_before_serving_a_read_snapshot() {
-    let (mut cluster, before) = start(options());
+    let (mut cluster, before) = start(StoreOptions::default());
     let region_id = before.region.id;
     let old = cluster.leader(region_id).unwrap();
     let (new, third) = (old % 3 + 1, (old + 1) % 3 + 1);
@@ -167,7 +158,7 @@ fn new_leader_applies_old_entries_before_serving_a_read_snapshot() {
 
 #[test]
 pub(crate) fn changes_from_an_earlier_term_of_the_same_leader_are_refused() {
-    let (mut cluster, before) = start(options());
+    let (mut cluster, before) = start(StoreOptions::default());
     let region_id = before.region.id;
     let leader = cluster.leader(region_id).unwrap();
     transfer(&mut cluster, region_id, leader % 3 + 1);
@@ -185,7 +176,7 @@ pub(crate) fn changes_from_an_earlier_term_of_the_same_leader_are_refused() {
 /// split is applied.
 #[test]
 fn changes_computed_before_a_split_are_refused() {
-    let (mut cluster, before) = start(options());
+    let (mut cluster, before) = start(StoreOptions::default());
     let region_id = before.region.id;
     let leader = cluster.leader(region_id).unwrap();
     cluster.nodes.get_mut(&leader).unwrap().apply_works = false;
@@ -216,20 +207,8 @@ fn changes_computed_before_a_split_are_refused() {
 }
 
 #[test]
-fn changes_are_refused_until_the_cluster_level_supports_transactions() {
-    let (mut cluster, snapshot) = start(StoreOptions {
-        cluster_level: ClusterLevel::new(TRANSACTION_LEVEL - 1),
-        ..options()
-    });
-    assert_eq!(
-        refused(replicate(&mut cluster, &snapshot, vec![put("a")])),
-        InvalidRequest::TransactionsNotYet.into()
-    );
-}
-
-#[test]
 fn bad_input_changes_outside_the_region_write_nothing() {
-    let (mut cluster, snapshot) = start(options());
+    let (mut cluster, snapshot) = start(StoreOptions::default());
     let end = data_key(&snapshot.region.end_key);
     for bad in [
         EngineChange {
@@ -258,7 +237,7 @@ fn bad_input_changes_outside_the_region_write_nothing() {
 
 #[test]
 pub(crate) fn changes_do_not_time_out_once_they_are_proposed() {
-    let (mut cluster, snapshot) = start(options());
+    let (mut cluster, snapshot) = start(StoreOptions::default());
     let region_id = snapshot.region.id;
     let leader = cluster.leader(region_id).unwrap();
     let header = RequestHeader {
@@ -294,7 +273,7 @@ pub(crate) fn changes_do_not_time_out_once_they_are_proposed() {
 
 #[test]
 fn proposed_changes_fail_only_after_the_leader_steps_down() {
-    let (mut cluster, snapshot) = start(options());
+    let (mut cluster, snapshot) = start(StoreOptions::default());
     let region_id = snapshot.region.id;
     let leader = cluster.leader(region_id).unwrap();
     cluster.cut.insert(leader);
@@ -318,7 +297,7 @@ fn proposed_changes_fail_only_after_the_leader_steps_down() {
 fn overwritten_changes_fail_when_their_proposer_is_reelected() {
     let (mut cluster, snapshot) = start(StoreOptions {
         park_time: Duration::from_secs(60),
-        ..options()
+        ..StoreOptions::default()
     });
     let region_id = snapshot.region.id;
     let leader = cluster.leader(region_id).unwrap();
@@ -347,7 +326,7 @@ fn overwritten_changes_fail_when_their_proposer_is_reelected() {
 
 #[test]
 fn a_nearly_full_disk_refuses_only_changes_that_need_space() {
-    let (mut cluster, snapshot) = start(options());
+    let (mut cluster, snapshot) = start(StoreOptions::default());
     let store_id = cluster.leader(snapshot.region.id).unwrap();
     cluster.event(store_id, own_shortage(Some(SHORTAGE)));
     assert_eq!(
@@ -365,7 +344,7 @@ fn a_nearly_full_disk_refuses_only_changes_that_need_space() {
 
 #[test]
 fn small_changes_pass_a_held_flood_and_raw_writes_keep_their_order() {
-    let (mut cluster, snapshot) = start(options());
+    let (mut cluster, snapshot) = start(StoreOptions::default());
     let region_id = snapshot.region.id;
     let leader = cluster.leader(region_id).unwrap();
     let proposed = |cluster: &Cluster| {

@@ -1,19 +1,8 @@
 //! Tests of the `Add` command.
 
 use strata_proto::stratapb::{AddCommand, AddResult, AddStatus, DataCommand, SessionOperation};
-use strata_raftstore::{COUNTER_LEVEL, ClusterLevel, InvalidRequest};
 
 use super::*;
-
-fn cluster_at(level: u64) -> Cluster {
-    let options = StoreOptions {
-        cluster_level: ClusterLevel::new(level),
-        ..StoreOptions::default()
-    };
-    let mut cluster = Cluster::new(3, options);
-    cluster.elect_all();
-    cluster
-}
 
 fn add(amount: i64, ttl_seconds: u64) -> DataCommand {
     command(Body::Add(AddCommand {
@@ -37,15 +26,9 @@ fn sum(outcome: Outcome) -> Result<i64, AddStatus> {
 }
 
 #[test]
-fn add_is_refused_while_the_cluster_level_is_too_low() {
-    let refusal = refused(execute(&mut cluster_at(COUNTER_LEVEL - 1), add(1, 0)));
-    assert_eq!(refusal, InvalidRequest::CountersNotYet.into());
-}
-
-#[test]
 fn add_changes_only_integers_and_never_overflows() {
     use AddStatus::{NotAnInteger, Overflow};
-    let mut cluster = cluster_at(COUNTER_LEVEL);
+    let mut cluster = elected(3);
     for (value, amount, expected) in [
         ("41", 1, Ok(42)),
         ("-1", -1, Ok(-2)),
@@ -69,7 +52,7 @@ fn add_changes_only_integers_and_never_overflows() {
 
 #[test]
 fn counter_expires_by_the_ttl_of_the_add_that_created_it() {
-    let mut cluster = cluster_at(COUNTER_LEVEL);
+    let mut cluster = elected(3);
     let sums = [3, 0, 100, 0, 1, 1].map(|ttl| {
         let sum = sum(execute(&mut cluster, add(1, ttl))).unwrap();
         cluster.run(Duration::from_millis(1200));
@@ -80,7 +63,7 @@ fn counter_expires_by_the_ttl_of_the_add_that_created_it() {
 
 #[test]
 fn concurrent_adds_share_an_entry_and_see_each_other() {
-    let mut cluster = cluster_at(COUNTER_LEVEL);
+    let mut cluster = elected(3);
     let region_id = cluster.region_of(b"a");
     written(cluster.put("a", "0"));
     let leader = cluster.leader(region_id).unwrap();
@@ -105,7 +88,7 @@ fn concurrent_adds_share_an_entry_and_see_each_other() {
 /// succeed. The retry must still get the original refusal.
 #[test]
 fn retry_gets_the_original_sum_or_refusal() {
-    let mut cluster = cluster_at(COUNTER_LEVEL);
+    let mut cluster = elected(3);
     let opened = execute(&mut cluster, command(Body::OpenSession(Default::default())));
     let [CommandOutcome::SessionOpened(id)] = &written(opened)[..] else {
         panic!("no session was opened");

@@ -2,15 +2,13 @@
 //! restored.
 
 use strata_proto::stratapb::{LoadCommand, StoredPair};
-use strata_raftstore::{ClusterLevel, InvalidRequest, RESTORE_LEVEL};
 
 use super::*;
 
 const ENTRY_BYTES_MAX: usize = 64 << 10;
 
-fn cluster_at(level: u64) -> Cluster {
+fn start() -> Cluster {
     let options = StoreOptions {
-        cluster_level: ClusterLevel::new(level),
         max_entry_bytes: ENTRY_BYTES_MAX,
         ..StoreOptions::default()
     };
@@ -36,14 +34,8 @@ fn load(cluster: &mut Cluster, pairs: &[(&'static str, usize, u64)]) -> Outcome 
 }
 
 #[test]
-fn load_command_is_refused_while_the_cluster_level_is_too_low() {
-    let refusal = load(&mut cluster_at(RESTORE_LEVEL - 1), &[("a", 1, 0)]).unwrap_err();
-    assert_eq!(refusal, InvalidRequest::BackupsNotYet.into());
-}
-
-#[test]
 fn loaded_values_expire_at_their_own_times() {
-    let mut cluster = cluster_at(RESTORE_LEVEL);
+    let mut cluster = start();
     let now_ms = cluster.clock(1).wall_ms;
     written(load(
         &mut cluster,
@@ -57,7 +49,7 @@ fn loaded_values_expire_at_their_own_times() {
 
 #[test]
 fn bad_input_oversized_or_out_of_range_load_is_refused() {
-    let mut cluster = cluster_at(RESTORE_LEVEL);
+    let mut cluster = start();
     for pairs in [
         &[("a", ENTRY_BYTES_MAX + 1, 0)][..],
         &[("a", ENTRY_BYTES_MAX, 0), ("b", 1, 0)],

@@ -77,8 +77,6 @@ impl Merge {
 /// The merges in progress, and the state that the merge policy keeps between searches.
 #[derive(Debug, Default)]
 pub(crate) struct Merges {
-    /// Whether the cluster level allows merges.
-    pub is_supported: bool,
     /// Whether a restore from a backup is incomplete. The regions being restored must not be
     /// merged: they are small only because their data has not been loaded yet.
     pub is_restoring: bool,

@@ -143,7 +143,7 @@ impl Schedule {
         cluster: &ClusterState,
     ) {
         let (wall_ms, search) = (self.merges.wall_ms, &mut self.merges.search);
-        if now < search.next_at || !self.merges.is_supported {
+        if now < search.next_at {
             return;
         }
         search.next_at = now + SEARCH_INTERVAL;

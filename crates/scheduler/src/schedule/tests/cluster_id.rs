@@ -62,7 +62,7 @@ fn cluster_with_a_legacy_store_keeps_the_hashed_id() {
     for old in [1, 3] {
         let mut model = new_cluster();
         model.old.insert(old);
-        // Below cluster level 3, there is no store list. The scheduler can recognise an existing
+        // Until a level is in use, there is no store list. The scheduler can recognise an existing
         // cluster only by the `is_new_cluster` flags that the stores report.
         model.level = 2;
         model.run(1);
@@ -77,9 +77,10 @@ fn cluster_with_a_legacy_store_keeps_the_hashed_id() {
 #[test]
 fn hashed_cluster_id_is_kept_if_the_store_list_predates_random_ids() {
     let mut model = new_cluster();
-    for level in [strata_raftstore::CLIENT_CLUSTER_ID_LEVEL - 1, KNOWN_LEVEL] {
-        model.level = level;
-        model.run(2);
-        assert_eq!(shown(&model), Some(HASHED));
-    }
+    model.old.insert(1);
+    model.run(2);
+    model.old.clear();
+    model.new_term();
+    model.run(2);
+    assert_eq!(shown(&model), Some(HASHED));
 }

@@ -13,9 +13,6 @@ impl Model {
         let mut model = Model::balanced(3);
         model.fails = |step| step.changes.is_empty();
         model.join(4);
-        for (_, condition) in model.stores.values_mut() {
-            condition.regions_sleep = true;
-        }
         model.stores.get_mut(&3).unwrap().1.refuses_leaders = reason == "balance-leaders";
         if reason == "drain" {
             model.run(5);

@@ -159,19 +159,12 @@ fn stopping_store_spreads_its_leaders_evenly_over_the_targets() {
 }
 
 #[test]
-fn replicas_are_not_moved_below_cluster_level_3() {
+fn replicas_are_not_moved_without_a_store_list() {
     let mut model = Model::new(5, 12, |_| vec![1, 2, 3]);
     model.level = 2;
-    set_level(&mut model.stores.get_mut(&5).unwrap().0, 2);
     model.run(60);
     assert_eq!(model.leaders(), [4, 4, 4, 0, 0]);
     assert!(model.executed.iter().all(|step| step.changes.is_empty()));
-    assert!(
-        model
-            .change(Change::Drain(1))
-            .unwrap_err()
-            .contains("upgrade store 5")
-    );
     model.down.insert(5);
     model.run(20);
     assert!(

@@ -9,7 +9,6 @@ use strata_net::authority::Authority;
 use strata_net::{ReadHalf, Security, Socket, dial};
 use strata_proto::eraftpb::MessageType;
 use strata_proto::metapb::Peer;
-use strata_raftstore::KNOWN_LEVEL;
 use tokio::net::{TcpListener, TcpStream};
 
 use super::super::frames::{Assembly, FrameReader, messages_between};
@@ -91,7 +90,7 @@ async fn next(frames: &mut FrameReader<ReadHalf>) -> Vec<u64> {
 
 /// Attaches a socket and performs the sender task's initial write.
 async fn attach(queue: &MessageQueue, socket: &Arc<WriteHalf>) {
-    queue.attach(socket.clone(), KNOWN_LEVEL);
+    queue.attach(socket.clone());
     notified(queue).await;
     write_all(queue, socket).await;
 }
@@ -159,7 +158,7 @@ async fn pushing_thread_writes_small_messages_itself() {
     let queue = queue(LIMITS);
     assert_eq!(queue.push(vec![message(1, 10), message(2, 10)]), 0);
     let (socket, mut frames) = connection().await;
-    queue.attach(socket.clone(), KNOWN_LEVEL);
+    queue.attach(socket.clone());
     queue.push(vec![message(3, 10)]);
     write_all(&queue, &socket).await;
     assert_eq!(
@@ -233,7 +232,7 @@ async fn messages_from_each_thread_stay_in_order() {
         ..LIMITS
     }));
     let (socket, mut frames) = connection().await;
-    queue.attach(socket.clone(), KNOWN_LEVEL);
+    queue.attach(socket.clone());
     let task = tokio::spawn({
         let (queue, socket) = (queue.clone(), socket.clone());
         async move {
@@ -333,7 +332,7 @@ async fn stale_writer_does_not_take_messages_of_a_newer_stream() {
     let writer = hold(&queue);
     queue.detach();
     let (new, mut frames) = connection().await;
-    queue.attach(new.clone(), KNOWN_LEVEL);
+    queue.attach(new.clone());
     queue.ping(Ping { wall_ms: None });
     queue.push(vec![message(1, 10)]);
     assert!(matches!(queue.write(writer, 2, usize::MAX), Written::All));

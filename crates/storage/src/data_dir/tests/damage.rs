@@ -111,7 +111,6 @@ fn unreadable_apply_state_is_reported_as_damage_at_startup() {
 fn damaged_or_missing_format_file_is_restored_from_its_spare_copy() {
     let dir = initialised();
     let reopen = || open(dir.path(), &expected()).unwrap();
-    reopen().mark_level(TRANSACTION_LEVEL).unwrap();
     for name in ["FORMAT", "FORMAT.spare", "FORMAT"] {
         let file = dir.path().join(name);
         for damage in [None, Some("stsata 8\n"), Some("strata 0\n")] {
@@ -120,7 +119,7 @@ fn damaged_or_missing_format_file_is_restored_from_its_spare_copy() {
                 None => fs::remove_file(&file).unwrap(),
             }
             assert_eq!(reopen().ident().unwrap().incarnation, 42);
-            assert_eq!(fs::read_to_string(&file).unwrap(), "strata 8\n");
+            assert_eq!(fs::read_to_string(&file).unwrap(), "strata 10\n");
         }
     }
 }

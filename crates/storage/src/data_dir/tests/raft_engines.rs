@@ -1,10 +1,7 @@
 //! Tests of the two kinds of Raft engine: their format versions, and switching from one to the
 //! other.
 
-use strata_proto::stratapb::ClusterDecisions;
-
 use super::*;
-use crate::record;
 
 const KINDS: [RaftEngineKind; 2] = [RaftEngineKind::Log, RaftEngineKind::RocksDb];
 
@@ -48,47 +45,32 @@ fn raft_content(dir: &Path) -> (RaftEngineKind, BTreeMap<Vec<u8>, Vec<u8>>) {
     (reader.raft_engine(), found)
 }
 
-/// When the cluster reaches a level that older binaries do not support, the directory must get a
-/// format version that those binaries refuse to open. The first release supports only format 2, and
-/// the second release supports formats up to 4.
 #[test]
-fn format_version_follows_the_cluster_level() {
-    check_formats(1, (3, 4));
-    check_formats(3, (3, 4));
-    check_formats(4, (7, 8));
-}
-
-fn check_formats(level: u64, (in_rocksdb, with_log): (u32, u32)) {
-    let dir = dir_of(RaftEngineKind::Log);
-    let format = || fs::read_to_string(dir.path().join("FORMAT")).unwrap();
-    let open = || DataDir::open(dir.path(), &options(), &expected()).unwrap();
-    let opened = open();
-    opened.mark_level(level).unwrap();
-    let mut batch = WriteBatch::new();
-    let decisions = ClusterDecisions {
-        level,
-        ..ClusterDecisions::default()
-    };
-    record::put(&mut batch, Cf::Raft, keys::cluster_decisions(), &decisions);
-    let kv = &opened.engines().kv;
-    kv.write(&batch, Durability::Synced).unwrap();
-    drop(opened);
-    assert_eq!(format(), format!("strata {with_log}\n"));
-    assert_eq!(open().raft_engine(), RaftEngineKind::Log);
-    // After each change of the Raft engine, the format version still matches the cluster level.
-    for (kind, expected) in [
-        (RaftEngineKind::RocksDb, in_rocksdb),
-        (RaftEngineKind::Log, with_log),
-    ] {
-        assert!(change_raft_engine(dir.path(), &options(), kind).unwrap());
-        assert_eq!(format(), format!("strata {expected}\n"));
-        assert_eq!(open().raft_engine(), kind);
+fn earlier_format_stays_until_it_is_upgraded() {
+    let [log, rocksdb] = KINDS;
+    for (kind, versions, current) in [(log, &[2, 4, 8][..], 10), (rocksdb, &[3, 7], 9)] {
+        let dir = dir_of(kind);
+        let file = dir.path().join("FORMAT");
+        for version in versions {
+            let old = format!("strata {version}\n");
+            fs::write(&file, &old).unwrap();
+            let opened = DataDir::open(dir.path(), &options(), &expected()).unwrap();
+            assert_eq!(
+                (opened.raft_engine(), fs::read_to_string(&file).unwrap()),
+                (kind, old)
+            );
+            opened.upgrade_format().unwrap();
+            assert_eq!(
+                fs::read_to_string(&file).unwrap(),
+                format!("strata {current}\n")
+            );
+        }
     }
 }
 
 #[test]
 fn dir_keeps_the_raft_engine_it_was_created_with() {
-    for (kind, format) in KINDS.into_iter().zip(["strata 2\n", "strata 3\n"]) {
+    for (kind, format) in KINDS.into_iter().zip(["strata 10\n", "strata 9\n"]) {
         let dir = dir_of(kind);
         let found = fs::read_to_string(dir.path().join("FORMAT")).unwrap();
         assert_eq!(found, format);

@@ -8,7 +8,7 @@ use strata_proto::stratapb::StoreStatus;
 
 use super::store_id;
 
-/// A store without a verdict, as in a cluster of an older version, is silent after two missed reports.
+/// A store on which no node has a verdict yet is silent after two missed reports.
 const SILENT_AFTER_MS: u64 = 11_000;
 
 /// The diagnosis whose verdicts are shown. Without one, those of the scheduler's store are.
@@ -42,13 +42,9 @@ impl Observed {
         verdicts.find(|verdict| verdict.condition != Condition::Unknown.name())
     }
 
-    /// Returns the serious problems in the scheduler's verdicts, if no node's diagnosis has verdicts.
+    /// Returns the serious problems in the scheduler's verdicts, if no node has sent a diagnosis.
     pub(super) fn undiagnosed(&self, stores: &[StoreStatus]) -> Vec<Finding> {
-        if self
-            .0
-            .as_ref()
-            .is_some_and(|all| all.page.verdicts.is_some())
-        {
+        if self.0.is_some() {
             return Vec::new();
         }
         let found = stores
@@ -62,7 +58,7 @@ impl Observed {
     /// Returns the kind and cause of each finding that only a newer version knows, unless that version
     /// calls the cluster healthy.
     pub(super) fn unknown_problems(&self) -> Vec<(&str, &str)> {
-        let unhealthy = self.0.iter().filter(|all| all.page.healthy == Some(false));
+        let unhealthy = self.0.iter().filter(|all| !all.page.healthy);
         unhealthy
             .flat_map(Diagnosis::findings)
             .filter_map(|finding| match &finding.kind {

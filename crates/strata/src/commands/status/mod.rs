@@ -43,7 +43,7 @@ async fn query_scheduler(
         StatusResponse,
         Regions,
         SchedulingResponse,
-        Option<Vec<BackupLag>>,
+        Vec<BackupLag>,
         Topology,
     ),
     Failure,
@@ -51,21 +51,10 @@ async fn query_scheduler(
     let client = connect(global).await?;
     let status = client.admin().status().await?;
     let regions = Regions::query(&client, &status).await?;
-    let scheduling = match client.admin().scheduling().await {
-        // The node runs an older version, which has no scheduling state.
-        Err(strata_client::Error::Refused { .. }) => SchedulingResponse::default(),
-        scheduling => scheduling?,
-    };
-    // An older version has neither of these.
+    let scheduling = client.admin().scheduling().await?;
     let admin = client.admin();
     let (backups, topology) = tokio::join!(admin.backups(), admin.topology());
-    Ok((
-        status,
-        regions,
-        scheduling,
-        backups.ok(),
-        topology.unwrap_or_default(),
-    ))
+    Ok((status, regions, scheduling, backups?, topology?))
 }
 
 /// Returns a shorter timeout for the whole command if the nodes show that the scheduler has no
@@ -152,21 +141,18 @@ pub async fn run(global: &Global) -> Outcome {
         .count();
     let worst = worst.as_ref();
     let has_no_findings = problems.is_empty();
-    // Older versions do not report the API v1 mode.
-    let api_v1 = status
-        .api_v1
-        .and_then(|number| Version1Use::try_from(number).ok());
+    let api_v1 = status.api_v1();
     let restore = status
         .restore
         .map(|marker| format!("{:016x}", marker.archive_id));
     let json = json!({
         "cluster_id": status.cluster_id,
         "level": status.level,
-        "api_v1": api_v1.map(scheduling::api_v1_name),
+        "api_v1": scheduling::api_v1_name(api_v1),
         "scheduler_store_id": status.scheduler_store_id,
         "healthy": leaderless == 0 && silent == 0 && removed.is_empty() && has_no_findings && restore.is_none(),
         "incomplete_restore": restore,
-        "backups": backups.as_ref().map(|all| Value::from_iter(all.iter().map(backup_json))),
+        "backups": Value::from_iter(backups.iter().map(backup_json)),
         "stores": status.stores.iter().map(|store| store_json(store, &observed)).collect::<Vec<_>>(),
         "regions": {
             "count": regions.count,
@@ -190,9 +176,7 @@ pub async fn run(global: &Global) -> Outcome {
         let replicas = scheduling::replicas_text(&moves, up.count())
             + "\n"
             + &describe_topology(&topology).join("\n");
-        let backups = backups.as_ref().map_or(String::new(), |all| {
-            format!("\n\n{}", describe_backups(all).join("\n"))
-        });
+        let backups = format!("\n\n{}", describe_backups(&backups).join("\n"));
         let restoring = restore.as_ref().map_or(String::new(), |id| {
             format!(
                 "\n\nthe restore of archive {id} is incomplete: keep clients away. If it is no longer running, \
@@ -215,7 +199,7 @@ pub async fn run(global: &Global) -> Outcome {
             regions.count,
             status.scheduler_store_id,
             store_table(&status.stores, &observed, None),
-            api_v1.map_or("", api_v1_text),
+            api_v1_text(api_v1),
             findings_text(&problems),
             blocked_upgrade_text(&status, &observed)
         )

@@ -32,8 +32,8 @@ impl Regions {
         }
     }
 
-    /// Returns the region totals from `status`. Lists and counts the regions instead in two cases:
-    /// the node is too old to send totals, or the cluster is small and some regions have no leader.
+    /// Returns the region totals from `status`. Lists and counts the regions instead if the
+    /// cluster is small and some regions have no leader.
     pub(super) async fn query(
         client: &RawClient,
         status: &StatusResponse,

@@ -3,7 +3,7 @@
 //! * A put and a get, routed through the scheduler, succeed in the first and the last region. These
 //!   probes use raw keys, because a transactional write would permanently set the cluster's API v1
 //!   mode.
-//! * Every node uses the highest cluster level, which splits and transactions need.
+//! * Every node knows the cluster's ID, and uses the highest cluster level.
 
 use crate::http_get::{http_get, json_page};
 use crate::spread;
@@ -100,12 +100,10 @@ async fn await_level(addresses: &[String], security: Option<&Security>) -> Resul
 /// Returns false for a removed node. Also returns false if the cluster has members that `up` did
 /// not start, because those members may run an older version.
 fn is_level_rising(status: &StatusPage, addresses: &[String]) -> bool {
-    let is_removed = status
-        .removed
-        .as_ref()
-        .is_some_and(|ids| ids.contains(&status.store_id));
+    let is_removed = status.removed.contains(&status.store_id);
     let is_all_local = status.members.values().all(|one| addresses.contains(one));
-    status.level != status.supported_level && is_all_local && !is_removed
+    let is_current = status.cluster_id.is_some() && status.level == status.supported_level;
+    !is_current && is_all_local && !is_removed
 }
 
 /// Puts, gets and deletes a key in a region.
@@ -133,7 +131,7 @@ mod tests {
     fn up_waits_for_the_cluster_level_only_if_it_is_expected_to_rise() {
         let rising = |level: u64, other: &str, removed: u64| {
             let status = json!({
-                "store_id": 1, "level": level, "supported_level": 4,
+                "store_id": 1, "cluster_id": 7, "level": level, "supported_level": 4,
                 "members": { "1": "a:1", "2": other }, "removed": [removed],
             });
             let status: StatusPage = serde_json::from_value(status).unwrap();

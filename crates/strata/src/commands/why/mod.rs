@@ -53,7 +53,7 @@ async fn cluster(global: &Global, checks: bool) -> Outcome {
     })?;
     let moves = query_scheduler(global, &best.address, security).await;
     let page = &best.page;
-    let is_healthy = page.known != Some(false) && page.healthy.unwrap_or(page.findings.is_empty());
+    let is_healthy = page.known != Some(false) && page.healthy;
     print(global, &best, moves)?;
     if checks && !is_healthy {
         return Err(Failure::Silent(1));

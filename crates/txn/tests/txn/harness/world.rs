@@ -23,8 +23,8 @@ use strata_proto::stratapb::{
     AccessPolicy, CoordinateResponse, Erasure, GcState, UpdateGc, Version1Use,
 };
 use strata_raftstore::{
-    Changes, CommandOutcome, Error, KNOWN_LEVEL, ReadClass, ReadJob, RegionResponse,
-    RegionSnapshot, ReplyFn, RequestBody, RequestHeader, family_cf,
+    Changes, CommandOutcome, Error, ReadClass, ReadJob, RegionResponse, RegionSnapshot, ReplyFn,
+    RequestBody, RequestHeader, family_cf,
 };
 use strata_storage::{Durability, Engine, EngineKind, MemEngine, WriteBatch, keys};
 use strata_txn::{
@@ -73,10 +73,6 @@ pub struct State {
     pub now: Duration,
     /// The regions in key order.
     pub regions: Vec<Replica>,
-    pub level: u64,
-    /// A higher level that the stores follow, but do not use yet.
-    pub next_level: Option<u64>,
-    pub outdated_store: Option<u64>,
     pub v1_use: Version1Use,
     pub raw_v1_bytes: u64,
     pub policy: Arc<AccessPolicy>,
@@ -204,7 +200,6 @@ impl World {
                 store_id: 1,
                 term: 1,
             }],
-            level: KNOWN_LEVEL,
             v1_use: Version1Use::Transactional,
             ..State::default()
         };
@@ -396,19 +391,6 @@ impl ClusterView for Node {
             *listed = led;
         }
         listed.clone()
-    }
-
-    fn level(&self) -> u64 {
-        self.world.state.lock().level
-    }
-
-    fn followed_level(&self) -> u64 {
-        let state = self.world.state.lock();
-        state.next_level.unwrap_or(state.level)
-    }
-
-    fn outdated_store(&self, _: Duration) -> BoxFuture<'_, Option<u64>> {
-        Box::pin(ready(self.world.state.lock().outdated_store))
     }
 
     fn v1_use(&self) -> Version1Use {

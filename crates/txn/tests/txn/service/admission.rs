@@ -3,7 +3,6 @@
 
 use strata_proto::kvrpcpb::{MvccGetByKeyRequest, MvccGetByStartTsRequest, Op};
 use strata_proto::stratapb::{AccessPolicy, Quota, UsageScope, Version1Use};
-use strata_raftstore::TRANSACTION_LEVEL;
 
 use crate::harness::{CALL_TIME, Cluster, ms};
 
@@ -12,38 +11,6 @@ fn undecided(raw_v1_bytes: u64) -> Cluster {
     cluster.state().v1_use = Version1Use::Undecided;
     cluster.state().raw_v1_bytes = raw_v1_bytes;
     cluster
-}
-
-#[test]
-fn error_names_the_outdated_store_if_the_cluster_level_is_too_low() {
-    let cluster = Cluster::new();
-    cluster.state().level = TRANSACTION_LEVEL - 1;
-    cluster.state().outdated_store = Some(7);
-    for line in [
-        "get 10 a",
-        "scan 10",
-        "prewrite 10 a=1",
-        "lock 10 ~a --api=2",
-        "destroy_range",
-    ] {
-        cluster.script(&format!(
-            "{line} => abort: transactions are not available: store 7 runs an earlier version..."
-        ));
-    }
-    assert_eq!(cluster.state().snapshots, 0);
-}
-
-#[test]
-fn call_waits_briefly_for_the_cluster_level_to_support_transactions() {
-    let cluster = Cluster::new();
-    cluster.state().level = TRANSACTION_LEVEL - 1;
-    let early = cluster.start("prewrite 10 a=1");
-    cluster.advance(CALL_TIME - ms(1));
-    early.expect("unavailable: transactions are available once every node ...");
-    let retry = cluster.start("prewrite 10 a=1");
-    cluster.state().level = TRANSACTION_LEVEL;
-    cluster.advance(ms(50));
-    retry.expect("ok");
 }
 
 #[test]

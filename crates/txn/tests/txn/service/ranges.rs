@@ -1,6 +1,5 @@
 //! Resolving the locks of a whole region, and deleting ranges.
 
-use strata_raftstore::ERASURE_LEVEL;
 use strata_storage::Cf;
 
 use crate::harness::{CALL_TIME, Cluster, Gate, ms, script};
@@ -233,10 +232,7 @@ fn range_deletion_needs_region_1_only_to_record_an_erasure() {
          delete_range => unavailable: cannot record the deletion in region 1: ...
          get 30 b => 1",
     );
-    cluster.state().level = ERASURE_LEVEL - 1;
-    cluster.state().next_level = Some(ERASURE_LEVEL);
-    cluster.script("delete_range => unavailable: ...");
-    cluster.state().next_level = None;
+    cluster.state().region_1_is_down = false;
     cluster.script("delete_range\nget 30 b => none");
 }
 

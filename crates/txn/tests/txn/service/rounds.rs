@@ -7,7 +7,7 @@ use strata_proto::stratapb::ServiceSafePoint;
 use strata_storage::Cf;
 use strata_txn::{SafePoints, Timestamp};
 
-use crate::harness::{Cluster, Gate, HOUR, ms, script, timestamp};
+use crate::harness::{Cluster, Gate, HOUR, ms, script};
 
 const MINUTE: Duration = Duration::from_secs(60);
 
@@ -288,16 +288,6 @@ pub(super) fn no_lock_or_rollback_record_is_written_at_the_txn_safe_point() {
          dump => write a@19 Put start=18 value=1
               => write g@21 Rollback start=21",
     );
-}
-
-#[test]
-fn gc_does_not_run_until_the_cluster_level_supports_transactions() {
-    let cluster = Cluster::new();
-    cluster.state().level = 3;
-    cluster.state().gc.requested = timestamp("5ms");
-    cluster.start_gc();
-    cluster.advance(HOUR);
-    assert_eq!(safe_points(&cluster), (0, 0));
 }
 
 #[test]

@@ -146,19 +146,6 @@ fn skipping_a_run_of_rollbacks_never_hides_a_commit() {
     }
 }
 
-#[test]
-fn rollback_records_get_no_skip_pointers_at_older_cluster_levels() {
-    let cluster = Cluster::new();
-    cluster.state().level = strata_raftstore::ROLLBACK_POINTER_LEVEL - 1;
-    cluster.script("write 1 2 a=1");
-    (10..1000).for_each(|start_ts| cluster.script(&format!("rollback {start_ts} a")));
-    cluster.script("get 100 a => 1");
-    assert_eq!(cluster.state().jobs, 0);
-    cluster.script("get 1000 a => 1");
-    assert_eq!(cluster.state().jobs, 1);
-    assert!(!cluster.run("dump").concat().contains("last_change"));
-}
-
 /// Each key has so many versions that the scanner seeks from key to key. It must fall back to
 /// stepping for keys whose newest record is a lock or a rollback.
 #[test]

@@ -9,7 +9,7 @@ use futures::TryStreamExt;
 use serde_json::json;
 use strata_client::txn::moment::LOCAL_CLOCK;
 use strata_client::txn::{Version, WatchEvent, WatchOptions};
-use strata_client::{Refusal, Timestamp, TxnClient, TxnError};
+use strata_client::{Timestamp, TxnClient, TxnError};
 use strata_proto::PERMISSION_DENIED;
 
 use super::key_or_prefix;
@@ -60,7 +60,6 @@ pub async fn run(global: &Global, space: Space<'_>, args: &WatchArgs) -> Outcome
     let mut printer = Printer {
         client,
         hex: space.hex,
-        is_old_cluster: false,
     };
     if args.snapshot {
         let snapshot = client.snapshot(now);
@@ -133,20 +132,12 @@ fn key_and_command(args: &WatchArgs) -> Result<(Option<&str>, &[String]), Failur
 struct Printer<'a> {
     client: &'a TxnClient,
     hex: bool,
-    /// Whether the cluster has no versions yet. Only `resolved` lines check that again.
-    is_old_cluster: bool,
 }
 
 impl Printer<'_> {
     async fn print(&mut self, kind: &str, ts: Timestamp, fields: Vec<(&str, Bytes)>) -> Outcome {
-        let mut line = json!({ "type": kind, "ts": ts.version() });
-        if !self.is_old_cluster || kind == "resolved" {
-            let version = self.version(ts).await?;
-            self.is_old_cluster = version.is_none();
-            if let Some(version) = version {
-                line["version"] = version.to_string().into();
-            }
-        }
+        let version = self.version(ts).await?.to_string();
+        let mut line = json!({ "type": kind, "ts": ts.version(), "version": version });
         for (name, bytes) in fields {
             line[name] = text::to_json(&bytes, self.hex);
         }
@@ -154,12 +145,11 @@ impl Printer<'_> {
     }
 
     /// Waits out outages, as the watch does. Each call retries for `--timeout`.
-    async fn version(&self, ts: Timestamp) -> Result<Option<Version>, TxnError> {
+    async fn version(&self, ts: Timestamp) -> Result<Version, TxnError> {
         loop {
             match self.client.history(ts).await {
-                Err(error) if error.refusal() == Some(Refusal::OldCluster) => return Ok(None),
                 Err(TxnError::Unavailable(reason)) => note_wait(&reason),
-                result => return Ok(Some(result?.version(ts))),
+                result => return Ok(result?.version(ts)),
             }
         }
     }
