@@ -7,7 +7,7 @@
 //! 1. Wait for [`EXPLANATION_TIME`].
 //! 2. Run `strata why` with each running node as the only endpoint (`nodes`).
 //! 3. Check that each finding is true of the simulated world, and that its remedy does no harm (`truth`).
-//! 4. Take one of the outputs at random, and apply the first remedy that is possible (`operator`).
+//! 4. Take one of the outputs with a finding at random, and apply the first remedy that is possible (`operator`).
 //!
 //! The run ends when no problem is reported. Every region must then take writes, and the usual final checks
 //! must find every acknowledged write. It may also end with a salvage, but only if a region has permanently
@@ -129,6 +129,10 @@ impl Cluster {
                 outputs.push((id, found));
             }
             self.check_status()?;
+            // Only a removed node knows that it still runs, so the operator reads every output.
+            if outputs.iter().any(|(_, found)| !found.is_empty()) {
+                outputs.retain(|(_, found)| !found.is_empty());
+            }
             let Some((id, found)) = outputs.choose(&mut self.rng).cloned() else {
                 // No node has given a diagnosis. `strata why` then tells the operator to start a
                 // node, so do that.

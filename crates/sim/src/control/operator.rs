@@ -47,7 +47,7 @@ impl Cluster {
 
     /// Like [`Cluster::join_store`], with these addresses in `--join` instead of random ones, and the
     /// timeout of a real node.
-    pub(crate) fn join_store_through(&mut self, listed: Option<Vec<String>>) -> u64 {
+    pub fn join_store_through(&mut self, listed: Option<Vec<String>>) -> u64 {
         self.control.joins += 1;
         let id = self.options.stores + self.control.joins;
         let port = self.executor.port(Process::Operator);

@@ -6,9 +6,10 @@ use strata_sim::swarm::Plan;
 use strata_sim::{Mishap, MishapKind};
 
 /// Repairs these mishaps of a cluster of three nodes, and returns the remedies other than waiting.
-fn remedies(kinds: &[MishapKind]) -> Vec<RemedyKind> {
+fn remedies(seed: u64, kinds: &[MishapKind]) -> Vec<RemedyKind> {
     let mishap = |(salt, kind): (u64, &MishapKind)| Mishap { kind: *kind, salt };
     let plan = Plan {
+        seed,
         stores: 3,
         replicas: 3,
         mishaps: (0..).zip(kinds).map(mishap).collect(),
@@ -31,7 +32,7 @@ macro_rules! repairs {
         $(
             #[test]
             fn $test() {
-                assert_eq!(remedies(&[$(MishapKind::$kind),+]), [$($remedy),*]);
+                assert_eq!(remedies(0, &[$(MishapKind::$kind),+]), [$($remedy),*]);
             }
         )+
 
@@ -49,11 +50,11 @@ repairs! {
     store_whose_address_was_taken_is_drained: ReplacedInPlace => Drain;
     store_with_a_replacement_is_drained: ReplacedElsewhere => Drain;
     paused_drain_is_resumed: PausedDrain => Resume Stop;
-    drain_without_a_target_gets_another: DrainWithoutTarget => Replace;
+    drain_without_a_target_gets_another: DrainWithoutTarget => Replace Stop;
     reverted_node_needs_only_time: Reverted =>;
     clone_stops_no_member: Cloned => Manual Manual Manual;
-    full_stores_hand_their_data_over: NoRoomForSnapshots => AddNode AddNode Replace Drain Drain;
-    node_that_missed_its_removal_is_stopped: LaterRemoval => Stop;
+    full_stores_hand_their_data_over: NoRoomForSnapshots => AddNode AddNode Replace Drain Drain Stop Stop Stop;
+    node_that_missed_its_removal_is_stopped: LaterRemoval => Stop Stop Stop;
     stopped_node_is_started: Stopped => Start;
     frozen_node_is_started_again: Frozen => Start;
     lost_machine_is_replaced: LostMachine => Replace;
@@ -63,18 +64,27 @@ repairs! {
     cut_link_is_repaired: CutLink => RepairNetwork;
     slow_links_are_repaired: SlowLinks SlowSyncs => RepairDisk RepairNetwork;
     full_disk_needs_the_space_that_is_named: FullDisk => FreeSpace;
-    disk_that_cannot_grow_is_replaced: FullSmallDisk => Replace;
+    disk_that_cannot_grow_is_replaced: FullSmallDisk => Replace Stop;
     each_full_disk_is_named: AllDisksFull => FreeSpace FreeSpace FreeSpace;
     slow_reads_are_a_slow_disk: SlowReads => RepairDisk;
     hung_disk_is_repaired: HungDisk => RepairDisk;
     wrong_clock_is_set: WrongClock => SetClock;
     stopped_node_is_started_before_the_lost_one_is_replaced: LostMachine Stopped => Start Replace;
     unmounted_disk_is_mounted_if_the_majority_needs_it: LostDisk Unmounted => RestoreDirectory Replace;
-    full_store_moves_although_another_waits_for_its_rebuild: Reverted FullSmallDisk => AddNode Drain;
-    lost_machine_is_replaced_although_the_majority_is_slow: LostMachine SlowSyncs => Replace RepairDisk;
-    node_without_its_disk_and_token_is_replaced: LostDiskAndToken => Replace;
+    full_store_moves_although_another_waits_for_its_rebuild: Reverted FullSmallDisk => AddNode Drain Stop;
+    node_without_its_disk_and_token_is_replaced: LostDiskAndToken => Replace Correct Stop;
     new_nodes_do_not_outvote_the_one_with_data: LostDiskAndToken LostDiskAndToken => Salvage;
     two_lost_disks_need_a_salvage: LostDisk LostDisk => Salvage;
+}
+
+/// A slow disk comes first only while it keeps a region from electing a leader, which depends on timing.
+#[test]
+fn lost_machine_is_replaced_although_the_majority_is_slow() {
+    let mishaps = [MishapKind::LostMachine, MishapKind::SlowSyncs];
+    let mut orders = Vec::from_iter((0..4).map(|seed| remedies(seed, &mishaps)));
+    orders.retain(|order| *order != [RepairDisk, Replace]);
+    orders.dedup();
+    assert_eq!(orders, [[Replace, RepairDisk]]);
 }
 
 /// Runs the advice plans of the even seeds if `half` is 0, or of the odd seeds if it is 1, with all

@@ -228,7 +228,9 @@ fn store_that_is_removed_during_a_pause_finds_a_scheduler_that_has_joined_since(
         cluster.run_for(2 * SECOND);
         let end = cluster.now() + 60 * SECOND;
         cluster.pause_store(1, 60 * SECOND);
-        let to_store_id = join(cluster);
+        // With random addresses, the new node might ask only the paused store.
+        let to_store_id = cluster.join_store_through(Some(vec![cluster.address(2)]));
+        wait_state(cluster, to_store_id, NodeState::Serving);
         cluster.change_cluster(Change::Drain(1));
         wait_state(cluster, 1, NodeState::Removed);
         cluster.run_for(end - 2 * SECOND - cluster.now());
