@@ -1,5 +1,6 @@
 """The key browser."""
 
+import json
 import shlex
 from urllib.parse import quote
 
@@ -33,6 +34,20 @@ def test_key_shows_its_value_expiry_holder_and_changes(api: Client) -> None:
     raw = folder.follow("raw").text
     assert "ff00" in raw and "expires in" in raw, raw
     assert "worker holds" in folder.follow("lock").text
+
+
+def test_binary_keys_and_values_with_many_quotes_are_shown(api: Client) -> None:
+    codes = json.dumps([f"u{number}" for number in range(40)]).encode()
+    lines = "".join(f"{number}\n" for number in range(100)).encode()
+    cases = [(codes, '"u39"'), (lines, "98\n99"), (b"\xff" * 65, "ffff"), (b"\x01" * 900_000, "0101")]
+    for route, kind in [("txn", "txn"), ("kv", "raw")]:
+        folder = f"{api.prefix}{kind}/"
+        key = quote(folder.encode() + b"\xfe" * 80)
+        for value, shown in cases:
+            api.expect(204, "PUT", f"{route}/?key={key}", value)
+            page = browse(api, prefix=folder).follow(r"\xfe" * 80)
+            assert shown in page.texts("pre")[0], page.text[:500]
+    equal(len(browse(api, prefix=api.prefix, history="true").texts("time")), len(cases))
 
 
 def test_deletion_among_other_writes_is_found_and_undone(api: Client) -> None:

@@ -18,8 +18,34 @@ pub(crate) fn check(settings: &Settings, is_plaintext: bool, head: &Parts) -> Re
         return Err(Code::Browser
             .because("the API refuses browsers: send neither Origin nor Sec-Fetch-Site"));
     }
+    check_host(settings, is_plaintext, head)
+}
+
+/// Like [`check`], for a page of the key browser, which admits browsers. They must follow its own links
+/// or the address bar. Another site cannot read a page, but could learn about keys from the time that
+/// the page takes.
+pub(crate) fn check_page(settings: &Settings, is_plaintext: bool, head: &Parts) -> Result<()> {
+    check_enabled(settings)?;
+    let mut sites = head.headers.get_all("sec-fetch-site").iter();
+    if head.headers.contains_key(ORIGIN)
+        || sites.any(|site| site != "same-origin" && site != "none")
+    {
+        return Err(
+            Code::Browser.because("another site has sent this request: press Show to continue")
+        );
+    }
+    check_host(settings, is_plaintext, head)
+}
+
+/// Returns the host and port by which the caller has reached this node.
+pub(crate) fn authority(head: &Parts) -> Option<Authority> {
+    // HTTP/2 has them in the URL instead of a header.
     let of_header = || Authority::try_from(head.headers.get(HOST)?.as_bytes()).ok();
-    let authority = head.uri.authority().cloned().or_else(of_header);
+    head.uri.authority().cloned().or_else(of_header)
+}
+
+fn check_host(settings: &Settings, is_plaintext: bool, head: &Parts) -> Result<()> {
+    let authority = authority(head);
     let host = authority.as_ref().map(Authority::host);
     if is_plaintext && !host.is_some_and(|host| is_known(&settings.hosts, host)) {
         return Err(Code::Host.because(format!(

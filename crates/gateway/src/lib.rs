@@ -1,7 +1,7 @@
 //! The HTTP data API under `/api` (`docs/http-api.md`): `strata-client`, running inside a node.
 //!
 //! A request passes the `guards`, and its `body` is read within the `budget`. Its `route` then uses
-//! the `clients` of its user.
+//! the `clients` of its user. The key `browser` renders what the same routes read as HTML.
 //!
 //! Invariants
 //! * Every inner call names the request's user, so stores enforce that user's grants and quotas.
@@ -9,10 +9,12 @@
 //! * Bodies, responses and watch buffers hold their share of a budget until they are freed.
 
 mod body;
+mod browser;
 mod budget;
 mod clients;
 mod document;
 mod guards;
+pub mod html;
 mod json;
 mod moment;
 mod problem;
@@ -25,6 +27,7 @@ mod tests;
 mod turns;
 mod watch;
 
+pub use browser::link as browser_link;
 pub use moment::parse_moment;
 
 use std::sync::Arc;
@@ -36,7 +39,7 @@ use http::header::{
 use http::{HeaderValue, Method, Request, StatusCode};
 use strata_client::Security;
 use strata_client::environment::HTTP_CLIENT;
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use budget::MemoryBudget;
 use clients::Users;
@@ -124,7 +127,13 @@ impl Gateway {
         if is_head {
             *request.method_mut() = Method::GET;
         }
-        let result = self.clone().execute(user, request).await;
+        let result = match (request.method(), request.uri().path()) {
+            (&Method::GET, html::BROWSER_PATH) => {
+                Ok(Box::pin(browser::page(&self, user, request.into_parts().0)).await)
+            }
+            (&Method::GET, browser::STYLE_PATH) => Ok(html::style()),
+            _ => self.clone().execute(user, request).await,
+        };
         let mut response = result.unwrap_or_else(|problem| problem.into_response(&self.budget));
         if is_head
             && let Some(length) = std::mem::take(response.body_mut()).size_hint().exact()
@@ -132,16 +141,16 @@ impl Gateway {
         {
             response.headers_mut().insert(CONTENT_LENGTH, length.into());
         }
-        for (name, value) in [
-            (X_CONTENT_TYPE_OPTIONS, "nosniff"),
-            (CACHE_CONTROL, "no-store"),
-            (CONTENT_SECURITY_POLICY, "sandbox"),
-        ] {
-            response
-                .headers_mut()
-                .insert(name, HeaderValue::from_static(value));
-        }
-        response
+        protected(response)
+    }
+
+    /// Counts a request against [`REQUESTS_MAX`].
+    fn admit(&self) -> Result<OwnedSemaphorePermit> {
+        self.requests.clone().try_acquire_owned().map_err(|_| {
+            Code::Unavailable.because(format!(
+                "the node is serving {REQUESTS_MAX} requests: try again"
+            ))
+        })
     }
 
     async fn execute(
@@ -151,12 +160,7 @@ impl Gateway {
     ) -> Result<Response> {
         let (head, body) = request.into_parts();
         guards::check(&self.settings, user.is_none(), &head)?;
-        let permit = self.requests.clone().try_acquire_owned().map_err(|_| {
-            Code::Unavailable.because(format!(
-                "the node is serving {REQUESTS_MAX} requests: try again"
-            ))
-        })?;
-        let (body, permit) = body::read(&head, body, &self.budget, permit).await?;
+        let (body, permit) = body::read(&head, body, &self.budget, self.admit()?).await?;
         let (_connected, caller) = tokio::sync::watch::channel(());
         let slot = Slot::new(permit, caller);
         // A commit that ended with its caller's connection would leave its locks behind.
@@ -179,4 +183,30 @@ impl Gateway {
     pub fn memory_used(&self) -> usize {
         self.budget.used() + self.watches.memory_used()
     }
+}
+
+/// Returns the response to a connection whose user may not use the API.
+pub fn denied(detail: &str) -> http::Response<Body> {
+    refusal(Code::Denied, detail)
+}
+
+/// Returns the response to a connection that the node cannot serve.
+pub fn unavailable(detail: &str) -> http::Response<Body> {
+    refusal(Code::Unavailable, detail)
+}
+
+fn refusal(code: Code, detail: &str) -> Response {
+    protected(code.because(detail).into_response(&MemoryBudget::new(0)))
+}
+
+/// Keeps browsers from running or storing a response. A page has its own policy.
+fn protected(mut response: Response) -> Response {
+    for (name, value) in [
+        (X_CONTENT_TYPE_OPTIONS, "nosniff"),
+        (CACHE_CONTROL, "no-store"),
+        (CONTENT_SECURITY_POLICY, "sandbox"),
+    ] {
+        (response.headers_mut().entry(name)).or_insert(HeaderValue::from_static(value));
+    }
+    response
 }

@@ -131,7 +131,7 @@ impl Problem {
         self
     }
 
-    fn status(&self) -> StatusCode {
+    pub(crate) fn status(&self) -> StatusCode {
         self.allowed_methods
             .map_or(self.code.status(), |_| StatusCode::METHOD_NOT_ALLOWED)
     }

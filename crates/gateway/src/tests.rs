@@ -163,3 +163,47 @@ proptest! {
         }
     }
 }
+
+/// Returns the status and the HTML of a page of the key browser.
+async fn browse(gateway: Arc<Gateway>, target: &str, host: &'static str) -> (u16, String) {
+    let mut request = request("GET", target, ()).unwrap();
+    (request.headers_mut()).insert("host", HeaderValue::from_static(host));
+    let (head, body) = gateway.serve(None, request).await.into_parts();
+    assert_eq!(head.headers["content-type"], "text/html; charset=utf-8");
+    let body = axum::body::to_bytes(body, 1 << 20).await.unwrap();
+    (
+        head.status.as_u16(),
+        String::from_utf8(body.into()).unwrap(),
+    )
+}
+
+#[tokio::test]
+async fn every_page_obeys_the_host_check_and_the_limits_of_the_api() {
+    for target in [
+        "browse",
+        "browse?key=a",
+        "browse?key=a&kind=raw",
+        "browse?history=true",
+    ] {
+        let gateway = gateway(1 << 20);
+        let (status, page) = browse(gateway.clone(), target, "other.example").await;
+        assert!(status == 403 && page.contains("unknown host"), "{page}");
+
+        let mut held = gateway.budget.reservation();
+        held.resize(1 << 20).unwrap();
+        let (status, page) = browse(gateway.clone(), target, "localhost").await;
+        assert!(
+            status == 503 && page.contains("memory of the HTTP API"),
+            "{page}"
+        );
+        drop(held);
+
+        let _requests = gateway
+            .requests
+            .try_acquire_many(REQUESTS_MAX as u32)
+            .unwrap();
+        let (status, page) = browse(gateway.clone(), target, "localhost").await;
+        assert!(status == 503 && page.contains("1024 requests"), "{page}");
+        assert_eq!(gateway.memory_used(), 0);
+    }
+}

@@ -15,15 +15,17 @@ use crate::config::TransportConfig;
 
 /// The settings with which this node connects to others.
 #[derive(Clone)]
-pub(crate) struct Connector {
-    pub(crate) config: TransportConfig,
-    pub(crate) security: Option<Arc<Security>>,
+pub struct Connector {
+    /// The timeouts.
+    pub config: TransportConfig,
+    /// The certificates, if the node uses TLS.
+    pub security: Option<Arc<Security>>,
 }
 
 impl Connector {
     /// Returns a channel that connects on first use and reconnects automatically, or `None` if the
     /// address is invalid.
-    pub(crate) fn channel(&self, address: &str) -> Option<Channel> {
+    pub fn channel(&self, address: &str) -> Option<Channel> {
         let endpoint = endpoint(address, &self.config)?;
         Some(self.connect_lazily(&endpoint, address, address))
     }
@@ -48,9 +50,11 @@ impl Connector {
 }
 
 /// The channels to the members of the cluster.
-pub(crate) struct Connections {
-    pub(crate) cluster: Arc<Cluster>,
-    pub(crate) connector: Connector,
+pub struct Connections {
+    /// Knows the members and their addresses.
+    pub cluster: Arc<Cluster>,
+    /// Opens the channels.
+    pub connector: Connector,
     /// The address on which this node listens.
     own_address: String,
     channels: Mutex<BTreeMap<u64, Channels>>,
@@ -87,7 +91,7 @@ impl Connections {
 
     /// Returns a node's address as a URL for clients. The scheme is `http` if plaintext connections
     /// are allowed, even when TLS is configured.
-    pub(crate) fn url(&self, address: &str) -> String {
+    pub fn url(&self, address: &str) -> String {
         let secure = self
             .connector
             .security
@@ -104,7 +108,7 @@ impl Connections {
     }
 
     /// Returns the same channel whoever listens at the address, for calls that are not commands.
-    pub(crate) fn channel_for_queries(&self, store_id: u64) -> Option<Channel> {
+    pub fn channel_for_queries(&self, store_id: u64) -> Option<Channel> {
         Some(self.channels(store_id)?.for_calls)
     }
 
@@ -163,7 +167,7 @@ pub(crate) fn endpoint(address: &str, config: &TransportConfig) -> Option<Endpoi
 
 /// Returns the text of a failure's root cause. The errors that wrap the root cause add no
 /// information.
-pub(crate) fn root_cause(status: &Status) -> String {
+pub fn root_cause(status: &Status) -> String {
     let mut cause: &dyn std::error::Error = status;
     while let Some(next) = cause.source() {
         cause = next;

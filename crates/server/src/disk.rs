@@ -30,13 +30,14 @@ struct Block([u8; BLOCK_BYTES as usize]);
 /// Measures the disk of a data directory. Clones share the last measurement, so readers never touch
 /// the disk. If the disk hangs, only the measuring thread blocks.
 #[derive(Debug, Clone)]
-pub(crate) struct DiskSpace {
+pub struct DiskSpace {
     dir: PathBuf,
     usage: Arc<Mutex<DiskUsage>>,
 }
 
 impl DiskSpace {
-    pub(crate) fn new(dir: &Path) -> Self {
+    /// Creates the measurement of a data directory.
+    pub fn new(dir: &Path) -> Self {
         DiskSpace {
             dir: dir.to_owned(),
             usage: Arc::default(),
@@ -44,12 +45,12 @@ impl DiskSpace {
     }
 
     /// Returns the last measurement.
-    pub(crate) fn usage(&self) -> DiskUsage {
+    pub fn usage(&self) -> DiskUsage {
         *self.usage.lock()
     }
 
     /// Takes a new measurement. Blocks while the disk hangs.
-    pub(crate) fn refresh(&self) {
+    pub fn refresh(&self) {
         let (bytes, free_bytes) = self.fullest().unwrap_or_default();
         let linked = self.parts().filter(|part| part.is_symlink());
         let used_bytes = used_by(&self.dir, 2) + linked.map(|part| used_by(&part, 1)).sum::<u64>();
@@ -108,7 +109,7 @@ impl DiskSpace {
 
     /// The data directory may span several disks. Returns the capacity of the smallest disk, or
     /// `None` if it is unknown. The directory does not have to exist yet.
-    pub(crate) fn smallest(&self) -> Option<u64> {
+    pub fn smallest(&self) -> Option<u64> {
         let existing = self.dir.ancestors().find(|dir| dir.exists());
         let here = existing.unwrap_or(Path::new("."));
         let disks = self.parts().chain([here.to_owned()]).filter_map(measure);

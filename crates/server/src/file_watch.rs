@@ -19,7 +19,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const FLUSH_TIME: Duration = Duration::from_secs(3);
 
 /// Watches the open files of a store's engines.
-pub(crate) struct FileWatch {
+pub struct FileWatch {
     engines: Mutex<Vec<OpenFiles>>,
     lost: OnceLock<LostFile>,
     damage: Damage,
@@ -27,11 +27,8 @@ pub(crate) struct FileWatch {
 }
 
 impl FileWatch {
-    pub(crate) fn new(
-        engines: &[DiskEngine],
-        damage: Damage,
-        logger: Logger,
-    ) -> io::Result<Arc<Self>> {
+    /// Begins to watch the engines' directories.
+    pub fn new(engines: &[DiskEngine], damage: Damage, logger: Logger) -> io::Result<Arc<Self>> {
         // Flush the Raft engine first. A shutdown flushes only the data engine.
         let mut engines = engines.to_vec();
         engines.sort_by_key(|engine| engine.as_kv().is_some());
@@ -61,7 +58,7 @@ impl FileWatch {
     }
 
     /// Completes when a file is lost.
-    pub(crate) async fn await_loss(self: &Arc<Self>) {
+    pub async fn await_loss(self: &Arc<Self>) {
         while self.lost.get().is_none() {
             sleep(CHECK_INTERVAL).await;
             let this = self.clone();
@@ -70,7 +67,7 @@ impl FileWatch {
     }
 
     /// Flushes the engines if a file is lost, even if that happened since the last check.
-    pub(crate) async fn before_stop(self: &Arc<Self>) {
+    pub async fn before_stop(self: &Arc<Self>) {
         let this = self.clone();
         let flush = move || {
             this.check();
@@ -80,7 +77,7 @@ impl FileWatch {
     }
 
     /// Restores lost manifests. Blocks on the disk.
-    pub(crate) fn after_stop(&self) {
+    pub fn after_stop(&self) {
         self.rescue(OpenFiles::restore_manifest);
     }
 

@@ -52,7 +52,7 @@ fn is_etcd(path: &str) -> bool {
 }
 
 /// Returns the error for a call of a method that does not exist.
-pub(crate) fn unknown_method(path: &str) -> Status {
+pub fn unknown_method(path: &str) -> Status {
     Status::unimplemented(match is_etcd(path) {
         true => NOT_ETCD,
         false => "this version does not support the method",
@@ -60,7 +60,7 @@ pub(crate) fn unknown_method(path: &str) -> Status {
 }
 
 /// Returns the reason why a page does not exist.
-pub(crate) fn unknown_page(path: &str) -> &'static str {
+pub fn unknown_page(path: &str) -> &'static str {
     match is_etcd(path) {
         true => NOT_ETCD,
         false => "page not found",

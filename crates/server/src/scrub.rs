@@ -39,7 +39,7 @@ const POSITION_FILE: &str = "SCRUB";
 const SCRATCH_DIR: &str = "scrub.tmp";
 
 /// Verifies a store's files, and records the damage that it finds.
-pub(crate) struct Scrubber {
+pub struct Scrubber {
     engines: Vec<DiskEngine>,
     files: Arc<FileWatch>,
     damage: Damage,
@@ -52,7 +52,8 @@ pub(crate) struct Scrubber {
 type Listed = (Table, DiskEngine);
 
 impl Scrubber {
-    pub(crate) fn new(
+    /// Creates a scrubber of the engines' files, which waits until it is run.
+    pub fn new(
         engines: Vec<DiskEngine>,
         files: Arc<FileWatch>,
         damage: Damage,
@@ -68,7 +69,7 @@ impl Scrubber {
     }
 
     /// Scrubs the store until it finds damage.
-    pub(crate) async fn run(self: Arc<Self>, logger: Logger) {
+    pub async fn run(self: Arc<Self>, logger: Logger) {
         sleep(FIRST_PAUSE).await;
         let mut manifests_due = Instant::now();
         while self.damage.get().is_none() {

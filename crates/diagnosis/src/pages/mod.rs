@@ -5,6 +5,8 @@
 //! * An object that the command line prints again keeps its [`Unknown`] fields.
 //! * A released field keeps its name and type.
 
+pub mod region;
+pub mod slow;
 pub mod status;
 pub mod why;
 

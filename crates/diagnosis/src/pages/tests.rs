@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 
+use super::slow::SlowPage;
 use super::status::StatusPage;
 use super::why::{FindingEntry, WhyPage};
 use crate::findings::Kind;
@@ -51,4 +52,16 @@ fn status_keeps_its_released_keys_and_may_lack_any() {
     let page: StatusPage = serde_json::from_value(other).unwrap();
     assert!(page.removed.is_empty());
     assert!(page.members.is_empty() && page.connectivity.is_none());
+}
+
+#[test]
+fn slow_request_keeps_nulls_and_unknown_fields() {
+    let sent = json!({ "store_id": 2, "threshold_ms": 100, "requests": [{
+        "at_ms": 1, "duration_ms": 940.0, "store_id": 2, "region_id": 3, "call": "later",
+        "outcome": "later", "key": null, "key_truncated": false, "keys": 0, "keyspace_id": null,
+        "user": null, "address": "a:1", "forwarded": false, "new": 1,
+        "stages": [{ "name": "later", "duration_ms": 0.5, "new": 2 }],
+    }] });
+    let page: SlowPage = serde_json::from_value(sent.clone()).unwrap();
+    assert_eq!(json!(page), sent);
 }

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use serde::Serialize;
-use serde_json::json;
 use strata_client::Timestamp;
 use strata_client::txn::past::{date, undo_command};
 use strata_client::txn::{Time, Version};
@@ -15,33 +14,64 @@ use crate::Response;
 use crate::document::Document;
 use crate::json::{Data, Text};
 use crate::problem::Result;
+use crate::query::Query;
 
 /// The memory that is reserved while the Rust client lists a history. It covers one response from a
 /// store, the listed commits, and the number of deletions of each commit.
 const READ_BYTES: usize = 4 << 20;
 
+/// One page of a history, newest first.
+#[derive(Serialize)]
+pub(crate) struct History {
+    pub(crate) items: Vec<Commit>,
+    pub(crate) most_deletions: Option<Entry>,
+    pub(crate) begins: Beginning,
+    /// The query of the next page.
+    pub(crate) next: Option<Text<Query>>,
+}
+
 /// A commit, and how to return to the state before it.
 #[derive(Serialize)]
-struct Entry {
-    version: Text<Version>,
-    date: String,
-    before: Option<Text<Version>>,
-    undo: Option<String>,
-    deletions: u64,
+pub(crate) struct Entry {
+    pub(crate) version: Text<Version>,
+    pub(crate) date: String,
+    /// The version just before this commit, or `None` if that time can no longer be read.
+    pub(crate) before: Option<Text<Version>>,
+    pub(crate) undo: Option<String>,
+    pub(crate) deletions: u64,
 }
 
 #[derive(Serialize)]
-struct Row {
+pub(crate) struct Commit {
     #[serde(flatten)]
-    entry: Entry,
-    puts: u64,
-    key: Data,
-    value: Option<Data>,
+    pub(crate) entry: Entry,
+    pub(crate) puts: u64,
+    /// The first of the listed keys that the commit has changed.
+    pub(crate) key: Data,
+    pub(crate) value: Option<Data>,
 }
 
-/// Lists the history of the call's key, or else of its prefix.
+/// When the history begins, and why.
+#[derive(Serialize)]
+pub(crate) struct Beginning {
+    pub(crate) date: String,
+    cause: &'static str,
+    pub(crate) text: &'static str,
+}
+
 pub(super) async fn list(call: &Call<'_>) -> Result<Response> {
-    let (at, limit) = (At::parse(call)?, limit(&call.query)?);
+    let history = read(call, limit(&call.query)?).await?;
+    let mut output = Document::new(&call.gateway.budget);
+    output.push_line(&history)?;
+    Ok(output.into_response(JSON))
+}
+
+/// Reads up to `limit` commits of the call's key, or else of its prefix.
+///
+/// The result no longer counts against the budget, because that might never have room for both it and
+/// its rendering. The caller must therefore render it at once.
+pub(crate) async fn read(call: &Call<'_>, limit: usize) -> Result<History> {
+    let at = At::parse(call)?;
     let keyspace: Option<String> = call.query.get("keyspace", "a name")?;
     let client = call.clients().await?.txn;
     let time = match at {
@@ -73,34 +103,24 @@ pub(super) async fn list(call: &Call<'_>) -> Result<Response> {
             deletions,
         }
     };
-    // Release the memory that was reserved for reading the history, because the JSON response
-    // reserves its own. The budget might never have room for both.
-    drop(reservation);
-    let mut output = Document::new(&call.gateway.budget);
-    output.push(r#"{"items":["#)?;
-    for (index, commit) in page.items.iter().enumerate() {
-        output.push(if index == 0 { "" } else { "," })?;
-        output.push_json(&Row {
-            entry: entry(commit.ts, commit.deletions),
-            puts: commit.puts,
-            key: Data(commit.key.clone()),
-            value: commit.value.clone().map(Data),
-        })?;
-    }
-    output.push(r#"],"most_deletions":"#)?;
-    output.push_json(&page.most_deletions.map(|(ts, count)| entry(ts, count)))?;
-    output.push(r#","begins":"#)?;
-    output.push_json(&json!({
-        "date": date(page.begins.physical),
-        "cause": page.cause.name(),
-        "text": page.cause.text(),
-    }))?;
-    output.push(r#","next":"#)?;
-    output.push_json(&page.next.map(|next| {
-        let mut query = call.query.clone();
-        query.set("at", history.version(next).to_string());
-        Text(query)
-    }))?;
-    output.push("}\n")?;
-    Ok(output.into_response(JSON))
+    let items = page.items.iter().map(|commit| Commit {
+        entry: entry(commit.ts, commit.deletions),
+        puts: commit.puts,
+        key: Data(commit.key.clone()),
+        value: commit.value.clone().map(Data),
+    });
+    Ok(History {
+        items: items.collect(),
+        most_deletions: page.most_deletions.map(|(ts, count)| entry(ts, count)),
+        begins: Beginning {
+            date: date(page.begins.physical),
+            cause: page.cause.name(),
+            text: page.cause.text(),
+        },
+        next: page.next.map(|next| {
+            let mut query = call.query.clone();
+            query.set("at", history.version(next).to_string());
+            Text(query)
+        }),
+    })
 }

@@ -1,12 +1,14 @@
 //! Raw keys.
 
+use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::json;
+use strata_client::Scan;
 use strata_client::clerk::Clerk;
 use tokio::sync::Notify;
 
 use super::page::Page;
-use super::{Call, JSON, absent, content, no_content};
+use super::{Call, JSON, Visit, absent, content, no_content};
 use crate::Response;
 use crate::clients::hints::Kind;
 use crate::json::{self, Data};
@@ -15,15 +17,25 @@ use crate::query::invalid;
 
 pub(super) async fn get(call: &Call<'_>) -> Result<Response> {
     let with_ttl = call.query.flag("with_ttl")?;
-    let client = call.clients().await?.raw;
-    let value = call.gateway.gets.run(client.get(&call.key)).await??;
-    let mut response = call.value(&value.ok_or_else(absent)?)?;
+    let mut response = call.value(&value(call).await?)?;
     // Finding the TTL takes a second read, so it is returned only on request.
     if with_ttl {
-        let seconds = Box::pin(client.ttl(&call.key)).await?.ok_or_else(absent)?;
+        let seconds = Box::pin(ttl(call)).await?;
         response.headers_mut().insert("strata-ttl", seconds.into());
     }
     Ok(response)
+}
+
+pub(crate) async fn value(call: &Call<'_>) -> Result<Bytes> {
+    let client = call.clients().await?.raw;
+    let value = call.gateway.gets.run(client.get(&call.key)).await??;
+    value.ok_or_else(absent)
+}
+
+/// Returns the seconds until the key expires, or 0 if it never does.
+pub(crate) async fn ttl(call: &Call<'_>) -> Result<u64> {
+    let client = call.clients().await?.raw;
+    client.ttl(&call.key).await?.ok_or_else(absent)
 }
 
 /// Returns a hint for a 404 if the key exists as the other kind: as a transactional key instead of
@@ -58,15 +70,22 @@ pub(super) async fn delete(call: &Call<'_>) -> Result<Response> {
 
 pub(super) async fn scan(call: &Call<'_>) -> Result<Response> {
     let mut page = Page::new(call)?;
-    let client = call.clients().await?.raw;
+    let scan = page.scan.clone();
+    scan_each(call, scan, &mut |key, value, version| {
+        page.push(key, value, version)
+    })
+    .await?;
+    page.finish(None)
+}
 
-    let mut pushed = Ok(());
-    let enough = Notify::new();
-    let scanning = client.scan_each(page.scan.clone(), |key, value| {
-        if pushed.is_ok() {
-            pushed = page.push(key, value, None);
+pub(crate) async fn scan_each(call: &Call<'_>, scan: Scan, visit: Visit<'_>) -> Result<()> {
+    let client = call.clients().await?.raw;
+    let (mut continues, enough) = (Ok(true), Notify::new());
+    let scanning = client.scan_each(scan, |key, value| {
+        if matches!(continues, Ok(true)) {
+            continues = visit(key, value, None);
         }
-        if pushed.is_err() || page.is_full {
+        if !matches!(continues, Ok(true)) {
             enough.notify_one();
         }
     });
@@ -75,8 +94,7 @@ pub(super) async fn scan(call: &Call<'_>) -> Result<Response> {
         () = enough.notified() => {}
         scanned = call.gateway.scans.run(scanning) => scanned??,
     }
-    pushed?;
-    page.finish(None)
+    continues.map(drop)
 }
 
 /// The JSON body of a request for a compare-and-swap on a raw key, or for an addition to a counter.

@@ -53,13 +53,17 @@ impl Holder {
     }
 }
 
-pub(super) async fn holder(call: &Call<'_>) -> Result<Response> {
+pub(crate) async fn find_holder(call: &Call<'_>) -> Result<Option<LockHolder>> {
     let client = call.clients().await?.txn;
-    let holder = call
+    Ok(call
         .gateway
         .gets
         .run(client.lock_holder(&call.key))
-        .await??;
+        .await??)
+}
+
+pub(super) async fn holder(call: &Call<'_>) -> Result<Response> {
+    let holder = find_holder(call).await?;
     let holder = holder.ok_or_else(|| Code::NotFound.because("nobody holds the lock"))?;
     Ok(content(JSON, json::line(&Holder::new(None, holder))))
 }

@@ -1,11 +1,13 @@
 //! The table of routes. Each handler validates its request before it calls the cluster.
+//!
+//! The reads that the key browser shares return values, which their handlers then write as JSON.
 
-mod history;
+pub(crate) mod history;
 mod holders;
-mod kv;
-mod lock;
+pub(crate) mod kv;
+pub(crate) mod lock;
 mod page;
-mod read;
+pub(crate) mod read;
 mod time;
 mod wait;
 mod watch;
@@ -35,16 +37,21 @@ pub(crate) use holders::Summaries;
 const JSON: &str = "application/json";
 
 /// A request whose route is known.
-struct Call<'a> {
-    gateway: &'a Arc<Gateway>,
-    slot: Slot,
-    user: Option<String>,
+pub(crate) struct Call<'a> {
+    pub(crate) gateway: &'a Arc<Gateway>,
+    pub(crate) slot: Slot,
+    pub(crate) user: Option<String>,
     /// The key, if the route has one.
-    key: Bytes,
-    query: Query,
-    headers: HeaderMap,
-    body: Bytes,
+    pub(crate) key: Bytes,
+    pub(crate) query: Query,
+    pub(crate) headers: HeaderMap,
+    pub(crate) body: Bytes,
 }
+
+/// Receives a scan's items: each key, its value, and its version if it is transactional. Returns whether
+/// the scan should continue.
+pub(crate) type Visit<'a> =
+    &'a mut (dyn FnMut(Bytes, Bytes, Option<Version>) -> Result<bool> + Send);
 
 type Handler = for<'a> fn(&'a Call<'a>) -> BoxFuture<'a, Result<Response>>;
 
@@ -151,27 +158,27 @@ pub(crate) async fn serve(
         headers: head.headers,
         body,
     };
-    let mut result = handler(&call).await;
-    if let Err(problem) = &mut result
-        && problem.code == Code::NotFound
-    {
-        problem
-            .detail
-            .extend(Box::pin(kv::hint(&call, route)).await);
+    match handler(&call).await {
+        Err(problem) => Err(Box::pin(call.explain(route, problem)).await),
+        response => response,
     }
-    result.map_err(|mut problem| {
-        // A store does not reveal the name of a keyspace to a user without a grant for it.
-        if let (Code::Denied, Some(name)) = (problem.code, call.query.bytes("keyspace")) {
-            problem.detail += &format!(
-                "; the request has keyspace={}",
-                strata_keys::text::shown(&name)
-            );
-        }
-        problem
-    })
 }
 
 impl Call<'_> {
+    /// Adds what helps the caller of `route` to understand a problem.
+    pub(crate) async fn explain(&self, route: &str, mut problem: Problem) -> Problem {
+        match (problem.code, self.query.bytes("keyspace")) {
+            (Code::NotFound, _) => problem.detail.extend(kv::hint(self, route).await),
+            // A store does not reveal the name of a keyspace to a user without a grant for it.
+            (Code::Denied, Some(name)) => {
+                let name = strata_keys::text::shown(&name);
+                problem.detail += &format!("; the request has keyspace={name}");
+            }
+            _ => {}
+        }
+        problem
+    }
+
     async fn clients(&self) -> Result<Clients> {
         let keyspace = self.query.get("keyspace", "a name")?;
         self.gateway.users.clients(&self.user, keyspace).await
@@ -216,7 +223,7 @@ fn parse_etag(tag: &str) -> Option<Version> {
     quoted.strip_circumfix('"', '"')?.parse().ok()
 }
 
-fn absent() -> Problem {
+pub(crate) fn absent() -> Problem {
     Code::NotFound.because("the key does not exist")
 }
 

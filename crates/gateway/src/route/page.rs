@@ -34,7 +34,7 @@ pub(super) struct Page {
     items_left: usize,
     last_key: Option<Bytes>,
     /// Whether an item did not fit.
-    pub(super) is_full: bool,
+    is_full: bool,
 }
 
 impl Page {
@@ -58,16 +58,16 @@ impl Page {
         })
     }
 
-    /// Adds an item, if it fits.
+    /// Adds an item, and returns whether it has fit.
     pub(super) fn push(
         &mut self,
         key: Bytes,
         value: Bytes,
         version: Option<Version>,
-    ) -> Result<()> {
+    ) -> Result<bool> {
         self.is_full = self.items_left == 0 || self.output.len() >= PAGE_BYTES;
         if self.is_full {
-            return Ok(());
+            return Ok(false);
         }
         self.items_left -= 1;
         if self.last_key.replace(key.clone()).is_some() {
@@ -77,7 +77,8 @@ impl Page {
             key: Data(key),
             value: (!self.scan.keys_only).then_some(Data(value)),
             version: version.map(Text),
-        })
+        })?;
+        Ok(true)
     }
 
     /// Ends the page of the snapshot at `version`, or of raw keys.

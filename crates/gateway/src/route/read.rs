@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use super::page::Page;
 use super::time::Reading;
 use super::wait::Wait;
-use super::{Call, JSON, absent, only, parse_etag, with_etag};
+use super::{Call, JSON, Visit, absent, only, parse_etag, with_etag};
 use crate::Response;
 use crate::document::Document;
 use crate::json::{Data, Text};
@@ -59,20 +59,28 @@ struct Found {
     snapshot: Version,
 }
 
-async fn get_now(call: &Call<'_>) -> Result<Found> {
+/// Returns the call's value with its version, if the key exists, and the version of the snapshot.
+pub(crate) async fn value(call: &Call<'_>) -> Result<(Option<(Bytes, Version)>, Version)> {
     let mut reading = Reading::begin(call, &only(&call.key), None, None).await?;
     let keys = std::slice::from_ref(&call.key);
     let items = reading.snapshot.items(keys, usize::MAX);
     let found = call.gateway.gets.run(items).await??.pop().flatten();
-    let response = found.ok_or_else(absent).and_then(|item| {
-        let version = reading.history.version(item.committed);
+    let found = found.map(|item| (item.value, reading.history.version(item.committed)));
+    // The turn has ended, so the budget must cover the value until the snapshot is confirmed.
+    let mut reservation = call.gateway.budget.reservation();
+    reservation.resize(found.as_ref().map_or(0, |(value, _)| value.len()))?;
+    Ok((found, reading.confirm().await?))
+}
+
+async fn get_now(call: &Call<'_>) -> Result<Found> {
+    let (found, snapshot) = value(call).await?;
+    let response = found.ok_or_else(absent).and_then(|(value, version)| {
         let response = match is_cached(call, version) {
             true => StatusCode::NOT_MODIFIED.into_response(),
-            false => call.value(&item.value)?,
+            false => call.value(&value)?,
         };
         Ok((response, version))
     });
-    let snapshot = reading.confirm().await?;
     let (response, tag) = match response {
         Err(problem) if problem.code == Code::NotFound && is_in_loop(call) => {
             (problem.into_response(&call.gateway.budget), snapshot)
@@ -102,46 +110,51 @@ fn is_cached(call: &Call, version: Version) -> bool {
 }
 
 pub(super) async fn scan(call: &Call<'_>) -> Result<Response> {
-    let page = match Wait::parse(&call.query)? {
-        None => scan_page(call).await,
-        Some(wait) => {
-            let range = Page::new(call)?.scan;
-            if !call.changed(&range, wait).await? {
-                return Ok(wait.unchanged());
-            }
-            let read = Box::pin(scan_page(call));
-            call.gateway.waiters_reads.run(read).await?
-        }
+    let Some(wait) = Wait::parse(&call.query)? else {
+        return scan_page(call).await;
     };
-    page.map_err(|mut problem| {
+    let range = Page::new(call)?.scan;
+    if !call.changed(&range, wait).await? {
+        return Ok(wait.unchanged());
+    }
+    let read = Box::pin(scan_page(call));
+    call.gateway.waiters_reads.run(read).await?
+}
+
+async fn scan_page(call: &Call<'_>) -> Result<Response> {
+    let mut page = Page::new(call)?;
+    let scan = page.scan.clone();
+    let version = scan_each(call, scan, &mut |key, value, version| {
+        page.push(key, value, version)
+    })
+    .await?;
+    page.finish(Some(version))
+}
+
+/// Scans at the call's time, and returns the version of the snapshot.
+pub(crate) async fn scan_each(call: &Call<'_>, scan: Scan, visit: Visit<'_>) -> Result<Version> {
+    let read = async {
+        // A watch since this scan's version omits earlier range deletions, so they must be complete.
+        let now = Time::Ago(Duration::ZERO);
+        let mut reading = Reading::begin(call, &scan, None, Some(now)).await?;
+        let mut source = reading.snapshot.pages(scan)?;
+        'pages: while let Some(items) = call.gateway.scans.run(source.next_items()).await?? {
+            for item in items {
+                let version = reading.history.version(item.committed);
+                if !visit(item.key, item.value, Some(version))? {
+                    break 'pages;
+                }
+            }
+        }
+        reading.confirm().await
+    };
+    read.await.map_err(|mut problem| {
         // A repeated scan gets a new time, which follows the range deletion.
         if problem.code == Code::Gone && call.query.bytes("at").is_none() {
             problem.code = Code::Unavailable;
         }
         problem
     })
-}
-
-async fn scan_page(call: &Call<'_>) -> Result<Response> {
-    let mut page = Page::new(call)?;
-    // A watch since this scan's version omits earlier range deletions, so they must be complete.
-    let now = Time::Ago(Duration::ZERO);
-    let mut reading = Reading::begin(call, &page.scan, None, Some(now)).await?;
-
-    let mut source = reading.snapshot.pages(page.scan.clone())?;
-    while !page.is_full
-        && let Some(items) = call.gateway.scans.run(source.next_items()).await??
-    {
-        for item in items {
-            page.push(
-                item.key,
-                item.value,
-                Some(reading.history.version(item.committed)),
-            )?;
-        }
-    }
-
-    page.finish(Some(reading.confirm().await?))
 }
 
 #[derive(Serialize)]

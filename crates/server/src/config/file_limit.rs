@@ -91,7 +91,7 @@ fn fitted(limit: u64, connections: u64, kv_files: u64, log_files: u64) -> u64 {
 }
 
 /// Raises the limit of open files, and returns how many connections may be served.
-pub(crate) fn fit(config: &Config, logger: &Logger) -> u64 {
+pub fn fit(config: &Config, logger: &Logger) -> u64 {
     let configured = config.server.max_connections;
     if let Err(error) = raise() {
         warn!(logger, "cannot raise the open file limit"; "reason" => %error);

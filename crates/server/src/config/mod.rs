@@ -9,14 +9,14 @@
 //! `keys` lists the settings, `value` defines their types, and `sizing` derives values from the
 //! machine.
 
-pub(crate) mod file_limit;
+pub mod file_limit;
 mod keys;
-pub(crate) mod machine;
-pub(crate) mod options;
-pub(crate) mod settings;
-pub(crate) mod sizing;
+pub mod machine;
+pub mod options;
+pub mod settings;
+pub mod sizing;
 mod value;
-pub(crate) mod volume;
+pub mod volume;
 
 use std::path::Path;
 
@@ -100,7 +100,7 @@ impl RaftConfig {
 
 impl Config {
     /// Returns the names in `server.http-hosts`.
-    pub(crate) fn http_hosts(&self) -> impl Iterator<Item = &str> {
+    pub fn http_hosts(&self) -> impl Iterator<Item = &str> {
         self.server
             .http_hosts
             .split(',')

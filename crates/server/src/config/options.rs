@@ -84,7 +84,7 @@ impl NodeOptions {
 
     /// Returns the other nodes' addresses on the command line. A repair changes a node's store ID,
     /// so the IDs in `--initial-cluster` say little about who listens there.
-    pub(crate) fn seeds(&self) -> Vec<String> {
+    pub fn seeds(&self) -> Vec<String> {
         let initial = self
             .initial_cluster
             .iter()
@@ -98,7 +98,7 @@ impl NodeOptions {
     }
 
     /// Returns the flags that start this node again, from any working directory.
-    pub(crate) fn flags(&self) -> Flags {
+    pub fn flags(&self) -> Flags {
         let path = |path: &Path| {
             std::path::absolute(path)
                 .unwrap_or_default()

@@ -46,7 +46,7 @@ fn generation_rate(config: &SnapshotConfig) -> u64 {
 
 /// Builds the store's options. `seed` must differ on each start. `admitted` says whether the store
 /// participates in its cluster right away. `cluster_level` may increase later.
-pub(crate) fn store_options(
+pub fn store_options(
     config: &Config,
     seed: u64,
     admitted: bool,
@@ -124,7 +124,7 @@ pub(crate) fn transfer_options(config: &SnapshotConfig) -> TransferOptions {
 }
 
 /// Builds the options for both engines.
-pub(crate) fn engine_options(config: &Config) -> EngineOptions {
+pub fn engine_options(config: &Config) -> EngineOptions {
     let storage = &config.storage;
     EngineOptions {
         kv_wal: storage.data_log == Switch::On,

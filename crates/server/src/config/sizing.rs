@@ -45,14 +45,15 @@ pub(super) const DERIVED_KEYS: &[&str] = &[
 
 /// The resources available to the process.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Machine {
+pub struct Machine {
     memory_bytes: Option<u64>,
     processors: u64,
     open_files: u64,
 }
 
 impl Machine {
-    pub(crate) fn detect() -> Self {
+    /// Measures this machine, or the limits of this container.
+    pub fn detect() -> Self {
         Machine {
             memory_bytes: machine::memory_limit(),
             processors: machine::processors() as u64,
@@ -64,27 +65,28 @@ impl Machine {
 /// Memory budgets, in bytes. They are derived from the memory limit and have no settings of their
 /// own.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Budgets {
+pub struct Budgets {
     /// Budget for large client requests that are being read or executed.
-    pub(crate) requests: u64,
+    pub requests: u64,
     /// Budget for the buffered data of unary requests that are waiting for memory from the
     /// `requests` budget.
     pub(crate) waiting_requests: u64,
     /// How much a client may send on one HTTP/2 stream before the node reads it.
     pub(crate) stream_window: u64,
     /// Budget for large responses that their clients have not read yet.
-    pub(crate) responses: u64,
+    pub responses: u64,
     /// Budget for the cache of Raft entries, across all regions.
     pub(crate) entry_cache: u64,
     /// Budget for the bodies and responses of the HTTP API, which also sizes those of its watches.
-    pub(crate) http_api: u64,
+    pub http_api: u64,
     /// Budget for the snapshots that a store with a full disk sends. Such a store takes few writes,
     /// so this is half of the memory that the block cache and the memtables leave.
-    pub(crate) snapshots: u64,
+    pub snapshots: u64,
 }
 
 impl Budgets {
-    pub(crate) fn of(config: &Config) -> Self {
+    /// Divides the memory limit of `config`.
+    pub fn of(config: &Config) -> Self {
         let limit = match config.server.memory_limit.0 {
             0 => MEMORY_UNKNOWN,
             limit => limit,
@@ -108,7 +110,7 @@ impl Budgets {
 /// Resolves `server.memory-limit`, and derives the settings that the user has not set. If
 /// `is_disk_small` is true, the memtable sizes were already reduced to fit the disk, and must not
 /// be increased.
-pub(crate) fn fit(config: &mut Config, machine: Machine, is_disk_small: bool) {
+pub fn fit(config: &mut Config, machine: Machine, is_disk_small: bool) {
     if config.server.memory_limit.0 == 0 {
         let detected = machine.memory_bytes.unwrap_or(MEMORY_UNKNOWN);
         config.server.memory_limit.0 = detected.max(MEMORY_MIN) / MIB * MIB;
@@ -117,7 +119,7 @@ pub(crate) fn fit(config: &mut Config, machine: Machine, is_disk_small: bool) {
 }
 
 /// Logs the result of [`fit`].
-pub(crate) fn log(config: &Config, machine: Machine, logger: &Logger) {
+pub fn log(config: &Config, machine: Machine, logger: &Logger) {
     let limit = config.server.memory_limit;
     if let Some(allowed) = machine.memory_bytes.filter(|bytes| *bytes < limit.0) {
         warn!(logger, "the system allows less memory than the node is sized for, so it may be killed under \

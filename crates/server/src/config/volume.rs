@@ -24,7 +24,7 @@ const RESERVE_PART_MAX: u64 = 2;
 
 /// Scales the settings to a disk of `disk_bytes`. Returns whether the disk is too small for the
 /// defaults.
-pub(crate) fn fit(config: &mut Config, disk_bytes: u64) -> bool {
+pub fn fit(config: &mut Config, disk_bytes: u64) -> bool {
     if disk_bytes >= LARGE_DISK {
         return false;
     }

@@ -32,10 +32,12 @@ use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout, timeout_at};
 use tonic::transport::Channel;
 
+use crate::config::Config;
 use crate::connections::Connections;
 use crate::disk::DiskSpace;
 use crate::load::Load;
 use crate::metrics::ServerMetrics;
+use crate::network::Network;
 use crate::rpc::forwarding::{call_error, forwarding};
 use crate::rpc::store_call;
 use crate::security::Callers;
@@ -44,22 +46,24 @@ use crate::wall_clock::wall_clock_ms;
 
 /// The beginning of the error of a probe that has connected, but received no incarnation. A joining
 /// node learns from it that its name resolves, so waiting would not help.
-pub(crate) const PROBE_CONNECTED: &str = "a process accepts the connection";
+pub const PROBE_CONNECTED: &str = "a process accepts the connection";
 
 /// A broadcast channel that passes region reports from the scheduler's leader to the watchers of
 /// regions.
 pub(crate) type Watchers = broadcast::Sender<Arc<Vec<RegionHeartbeatRequest>>>;
 
 /// The [`Host`] of a real node.
-pub(crate) struct NodeHost {
+pub struct NodeHost {
     pub(crate) store: StoreHandle,
     pub(crate) kv: Box<dyn DataSizes>,
     pub(crate) connections: Arc<Connections>,
     pub(crate) transport: Arc<RaftTransport>,
-    pub(crate) disk: DiskSpace,
+    /// The space on the disks of the data directory.
+    pub disk: DiskSpace,
     pub(crate) metrics: Arc<ServerMetrics>,
     pub(crate) callers: Arc<Callers>,
-    pub(crate) load: Arc<Load>,
+    /// The sampled keys of recent requests.
+    pub load: Arc<Load>,
     pub(crate) watchers: Watchers,
     /// Allows only one compaction of deleted values at a time. The compacting thread holds the
     /// single permit.
@@ -68,6 +72,29 @@ pub(crate) struct NodeHost {
 }
 
 impl NodeHost {
+    /// Creates the host of a running store, whose data engine is `kv`.
+    pub fn new(
+        network: &Network,
+        store: StoreHandle,
+        kv: Box<dyn DataSizes>,
+        disk: DiskSpace,
+        config: &Config,
+    ) -> Self {
+        NodeHost {
+            kv,
+            store,
+            connections: network.connections.clone(),
+            transport: network.raft.clone(),
+            disk,
+            metrics: network.metrics.clone(),
+            callers: network.callers.clone(),
+            load: Arc::default(),
+            watchers: broadcast::Sender::new(config.scheduler.watch_queue_messages as usize),
+            compaction: Arc::new(Semaphore::new(1)),
+            logger: network.logger.clone(),
+        }
+    }
+
     fn channel(&self, store_id: u64) -> Result<Channel, CallError> {
         self.connections
             .channel(store_id)

@@ -9,32 +9,32 @@ use strata_diagnosis::key_names::{KEY_BYTES_MAX, UserKey};
 
 /// Cap on a range's read or write count, so that sums cannot overflow even if another node sends
 /// huge values.
-pub(crate) const COUNT_MAX: u64 = 1 << 40;
+pub const COUNT_MAX: u64 = 1 << 40;
 
 /// Returns a truncated copy of `key`. It copies rather than slices, because a slice would keep the
 /// whole message in memory.
-pub(crate) fn truncate_key(key: &[u8]) -> Bytes {
+pub fn truncate_key(key: &[u8]) -> Bytes {
     Bytes::copy_from_slice(&key[..key.len().min(KEY_BYTES_MAX)])
 }
 
 /// Ranges, keyed by their first key. Each range starts at or after the last key of the previous
 /// range.
-pub(crate) type KeyCounts = BTreeMap<Bytes, RangeCounts>;
+pub type KeyCounts = BTreeMap<Bytes, RangeCounts>;
 
 /// The read and write counts of one range.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct RangeCounts {
+pub struct RangeCounts {
     /// The last key.
-    pub(crate) last: Bytes,
+    pub last: Bytes,
     /// The space of all its keys, if they are known to share one.
-    pub(crate) space: Option<Space>,
+    pub space: Option<Space>,
     /// The number of reads, then the number of writes.
-    pub(crate) counts: [u64; 2],
+    pub counts: [u64; 2],
 }
 
 impl RangeCounts {
     /// Creates a range of one key, with zero counts.
-    pub(crate) fn new(key: Bytes, space: Option<Space>) -> Self {
+    pub fn new(key: Bytes, space: Option<Space>) -> Self {
         RangeCounts {
             last: key,
             space,
@@ -43,7 +43,7 @@ impl RangeCounts {
     }
 
     /// Notes that the range also has keys of `space`.
-    pub(crate) fn include(&mut self, space: Option<Space>) {
+    pub fn include(&mut self, space: Option<Space>) {
         if self.space != space {
             self.space = None;
         }
@@ -56,7 +56,7 @@ impl RangeCounts {
 
 /// Merges adjacent ranges until at most `ranges_max` remain. A range with a large share of the
 /// traffic is not merged, nor are ranges with different prefixes, unless there are many prefixes.
-pub(crate) fn thin(counts: KeyCounts, ranges_max: usize) -> KeyCounts {
+pub fn thin(counts: KeyCounts, ranges_max: usize) -> KeyCounts {
     if counts.len() <= ranges_max {
         return counts;
     }

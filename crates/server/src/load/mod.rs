@@ -13,10 +13,14 @@ use strata_proto::stratapb::{self, KeyLoad, KeyRangeLoad};
 use strata_raftstore::{KeySample, SAMPLED_EVERY};
 use strata_scheduler::BusyRegion;
 
-pub(crate) use counts::{COUNT_MAX, KeyCounts, RangeCounts, thin, truncate_key};
+pub use counts::COUNT_MAX;
+pub use counts::KeyCounts;
+pub use counts::RangeCounts;
+pub use counts::thin;
+pub use counts::truncate_key;
 
 /// Length of the period over which reads and writes are aggregated.
-pub(crate) const PERIOD: Duration = Duration::from_secs(30);
+pub const PERIOD: Duration = Duration::from_secs(30);
 /// Maximum number of ranges in a period's summary.
 const RANGES_MAX: usize = 64;
 /// Maximum number of ranges tracked during a period.
@@ -24,14 +28,14 @@ const RANGES_KEPT_MAX: usize = 4096;
 
 /// The reads and writes by key range.
 #[derive(Default)]
-pub(crate) struct Load {
+pub struct Load {
     period: Mutex<Period>,
     last_period: Mutex<KeyLoad>,
 }
 
 impl Load {
     /// Returns the load in the last complete period.
-    pub(crate) fn last_period(&self) -> KeyLoad {
+    pub fn last_period(&self) -> KeyLoad {
         self.last_period.lock().clone()
     }
 
@@ -43,7 +47,8 @@ impl Load {
     }
 }
 
-pub(crate) fn summarise(region: BusyRegion) -> stratapb::BusyRegion {
+/// Converts a busy region to its form in a node's summary.
+pub fn summarise(region: BusyRegion) -> stratapb::BusyRegion {
     stratapb::BusyRegion {
         region_id: region.region_id,
         share: region.share,

@@ -42,19 +42,19 @@ impl Outcome {
 
 /// Totals of all calls since startup, across methods.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct CallTotals {
+pub struct CallTotals {
     /// Calls that have ended.
-    pub(crate) calls: u64,
+    pub calls: u64,
     /// Calls that were neither served nor redirected.
-    pub(crate) failures: u64,
+    pub failures: u64,
     /// Latency of the served calls, as pairs of an upper bound in seconds and a cumulative count.
-    pub(crate) served: Vec<(f64, u64)>,
+    pub served: Vec<(f64, u64)>,
 }
 
 impl CallTotals {
     /// Returns the 99th percentile latency of the calls served since `earlier`, or 0 if there were
     /// none.
-    pub(crate) fn p99_since(&self, earlier: &CallTotals) -> f64 {
+    pub fn p99_since(&self, earlier: &CallTotals) -> f64 {
         let before = |place: usize| earlier.served.get(place).map_or(0, |(_, count)| *count);
         let counts = self.served.iter().enumerate();
         let counts =
@@ -69,7 +69,7 @@ impl CallTotals {
 }
 
 /// Converts a latency to milliseconds. Nodes report 0 if they have no sample, which becomes NaN.
-pub(crate) fn latency_ms(seconds: f64) -> f32 {
+pub fn latency_ms(seconds: f64) -> f32 {
     match seconds > 0.0 {
         true => (seconds * 1000.0) as f32,
         false => f32::NAN,

@@ -9,7 +9,7 @@ use prometheus::{GaugeVec, Opts};
 
 /// Gauges, with the labels that they have.
 #[derive(Clone)]
-pub(crate) struct GaugeSet(GaugeVec, Arc<Mutex<Vec<Vec<String>>>>);
+pub struct GaugeSet(GaugeVec, Arc<Mutex<Vec<Vec<String>>>>);
 
 impl GaugeSet {
     pub(super) fn new(options: Opts, labels: &[&str]) -> prometheus::Result<Self> {

@@ -11,7 +11,7 @@ type Reading = Box<dyn Fn() -> f64 + Send + Sync>;
 impl ServerMetrics {
     /// Registers the gauges for the HTTP API's open watches and its memory. Each scrape calls
     /// `watchers` and `memory` for their values.
-    pub(crate) fn register_http_api(&self, watchers: Reading, memory: Reading) {
+    pub fn register_http_api(&self, watchers: Reading, memory: Reading) {
         for (name, help, reading) in [
             (
                 "strata_http_api_watchers",

@@ -1,7 +1,7 @@
 //! The node's metrics, and the response to `GET /metrics`.
 //!
 //! [`table`] declares the metrics that the server itself updates; the
-//! [`overview`](crate::overview) sets most of their gauges. [`calls`] measures client calls.
+//! The node's `overview` sets most of their gauges. [`calls`] measures client calls.
 //! [`store`], [`txn`] and [`usage`] convert the figures of other crates to Prometheus format.
 
 mod calls;
@@ -21,24 +21,27 @@ use strata_proto::stratapb::{BackupLag, RoundTrip};
 use strata_raftstore::StoreMetrics;
 
 use calls::CallMetrics;
-pub(crate) use calls::{CallTotals, Outcome, latency_ms};
+pub use calls::CallTotals;
+pub(crate) use calls::Outcome;
+pub use calls::latency_ms;
 use slow_log::SlowLog;
 pub(crate) use slow_log::SlowRate;
-pub(crate) use table::ServerMetrics;
-pub(crate) use txn::render_txn;
-pub(crate) use usage::render_usage;
+pub use table::ServerMetrics;
+pub use txn::render_txn;
+pub use usage::render_usage;
 
 /// One sampled call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct CallSample {
-    pub(crate) call: &'static str,
+pub struct CallSample {
+    /// The name of the call.
+    pub call: &'static str,
     /// Time until the response was ready.
-    pub(crate) took: Duration,
+    pub took: Duration,
 }
 
 impl ServerMetrics {
     /// Replaces the lags of all continuous backups.
-    pub(crate) fn set_backup_lags<'a>(&self, lags: impl Iterator<Item = &'a BackupLag>) {
+    pub fn set_backup_lags<'a>(&self, lags: impl Iterator<Item = &'a BackupLag>) {
         self.backup_lag.replace(lags.map(|lag| {
             let id = lag.report.as_ref().map_or(0, |report| report.repository_id);
             (vec![format!("{id:016x}")], lag.lag_ms as f64 / 1e3)
@@ -46,7 +49,7 @@ impl ServerMetrics {
     }
 
     /// Replaces the round trips between all zones.
-    pub(crate) fn set_round_trips<'a>(&self, trips: impl Iterator<Item = &'a RoundTrip>) {
+    pub fn set_round_trips<'a>(&self, trips: impl Iterator<Item = &'a RoundTrip>) {
         self.round_trips.replace(trips.map(|trip| {
             (
                 vec![trip.zone.clone(), trip.other_zone.clone()],
@@ -56,7 +59,7 @@ impl ServerMetrics {
     }
 
     /// Sets whether there is a finding of this kind.
-    pub(crate) fn set_finding(&self, kind: &str, is_present: bool) {
+    pub fn set_finding(&self, kind: &str, is_present: bool) {
         let gauge = self.findings.with_label_values(&[kind]);
         gauge.set(i64::from(is_present));
     }
@@ -75,7 +78,7 @@ impl ServerMetrics {
     }
 
     /// Returns the sampled calls for a region, oldest first.
-    pub(crate) fn samples_of(&self, region_id: u64) -> Vec<CallSample> {
+    pub fn samples_of(&self, region_id: u64) -> Vec<CallSample> {
         self.samples.of_region(region_id)
     }
 
@@ -83,7 +86,7 @@ impl ServerMetrics {
     ///
     /// In an outage, a client may already fail to look up its region, and never send the call for
     /// its key. Such failures count too, or the node would seem idle instead of unavailable.
-    pub(crate) fn call_totals(&self) -> CallTotals {
+    pub fn call_totals(&self) -> CallTotals {
         let (mut totals, unserved) = (self.calls.totals(), self.requests_unserved.get());
         totals.calls += unserved;
         totals.failures += unserved;
@@ -91,7 +94,7 @@ impl ServerMetrics {
     }
 
     /// Renders all metrics in Prometheus text format.
-    pub(crate) fn render(&self, store: &StoreMetrics) -> String {
+    pub fn render(&self, store: &StoreMetrics) -> String {
         let mut families = self.registry.gather();
         families.extend(store::families(store));
         families.push(store::counter(
@@ -116,7 +119,7 @@ mod tests {
 
     #[test]
     fn every_counter_is_exported_once_with_a_total_suffix() {
-        let text = ServerMetrics::new().render(&StoreMetrics::default());
+        let text = ServerMetrics::default().render(&StoreMetrics::default());
         let types = text.lines().filter_map(|line| line.strip_prefix("# TYPE "));
         let counters: Vec<_> = types
             .filter_map(|line| line.strip_suffix(" counter"))
@@ -131,7 +134,7 @@ mod tests {
 
     #[test]
     fn network_and_store_counters_are_rendered() {
-        let metrics = ServerMetrics::new();
+        let metrics = ServerMetrics::default();
         metrics.ended("raw_get", 2, Outcome::Served, Duration::ZERO);
         metrics.ended("raw_put", 2, Outcome::Cancelled, Duration::ZERO);
         metrics.transport_frames.inc_by(3);

@@ -35,7 +35,7 @@ impl SlowRate {
 
 /// The requests of each caller, oldest first. No list is empty.
 #[derive(Default)]
-pub(crate) struct SlowLog(Mutex<BTreeMap<(IpAddr, String), VecDeque<SlowRequest>>>);
+pub struct SlowLog(Mutex<BTreeMap<(IpAddr, String), VecDeque<SlowRequest>>>);
 
 impl SlowLog {
     pub(crate) fn add(&self, from: IpAddr, request: SlowRequest) {
@@ -57,7 +57,7 @@ impl SlowLog {
     }
 
     /// Returns up to `limit` requests, newest first. Recent callers get equal shares.
-    pub(crate) fn newest(&self, limit: usize, now_ms: u64) -> Vec<SlowRequest> {
+    pub fn newest(&self, limit: usize, now_ms: u64) -> Vec<SlowRequest> {
         let callers = self.0.lock();
         let mut all = Vec::from_iter(
             callers

@@ -103,7 +103,7 @@ mod tests {
                 histogram.record(9_000_000, 1);
             }
         }
-        let text = ServerMetrics::new().render(&store);
+        let text = ServerMetrics::default().render(&store);
         let family: Vec<&str> = text
             .lines()
             .skip_while(|line| *line != "# TYPE strata_store_write_stage_seconds histogram")

@@ -43,18 +43,19 @@ macro_rules! create {
 macro_rules! server_metrics {
     ($($(#[doc = $help:literal])+ $field:ident: $kind:ident = $name:literal $(by $labels:tt)?,)*) => {
         /// Counters, gauges and histograms of the node, its services and its transport.
-        pub(crate) struct ServerMetrics {
-            $($(#[doc = $help])+ pub(crate) $field: $kind,)*
+        pub struct ServerMetrics {
+            $($(#[doc = $help])+ pub $field: $kind,)*
             pub(super) registry: Registry,
             pub(super) calls: CallMetrics,
             pub(super) samples: Samples<CallSample>,
-            pub(crate) slow: SlowLog,
+            /// The latest slow requests.
+            pub slow: SlowLog,
             /// The logger increments this counter, and [`Self::render`] exports it.
-            pub(crate) log_lines_dropped: Arc<strata_raftstore::Counter>,
+            pub log_lines_dropped: Arc<strata_raftstore::Counter>,
         }
 
-        impl ServerMetrics {
-            pub(crate) fn new() -> Self {
+        impl Default for ServerMetrics {
+            fn default() -> Self {
                 let registry = Registry::new();
                 registry
                     .register(Box::new(ProcessCollector::for_self()))

@@ -6,7 +6,7 @@ use strata_txn::{SafePoints, Timestamp, TxnMetrics, TxnService};
 use super::store::{counted, counter, family, gauged, label};
 
 /// Renders the metrics of transactions and garbage collection in Prometheus text format.
-pub(crate) fn render_txn(txn: &TxnService) -> String {
+pub fn render_txn(txn: &TxnService) -> String {
     let mut families = families(txn.metrics(), txn.safe_points(), txn.lock_waiter_count());
     families.push(counter(
         "strata_feed_journal_written_bytes_total",

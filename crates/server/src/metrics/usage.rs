@@ -42,7 +42,7 @@ const GAUGES: [(&str, &str, Figure); 6] = [
 ];
 
 /// Renders the usage that the leader of region 1 has summarised.
-pub(crate) fn render_usage(usage: &UsageReport) -> String {
+pub fn render_usage(usage: &UsageReport) -> String {
     let families = GAUGES.into_iter().filter_map(|(name, help, figure)| {
         let metrics = Vec::from_iter(usage.scopes.iter().filter_map(|row| {
             let mut metric = gauged(figure(row)? as f64);

@@ -13,8 +13,8 @@ mod timestamps;
 
 pub(crate) use etcd::EtcdService;
 pub(crate) use keyspace::KeyspaceService;
-pub(crate) use service::PdService;
+pub use service::PdService;
 
 /// The TiKV version whose protocol the nodes implement. Some clients require at least 6.1 for API
 /// v2.
-pub(crate) const TIKV_VERSION: &str = "8.5.0";
+pub const TIKV_VERSION: &str = "8.5.0";

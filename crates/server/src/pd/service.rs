@@ -39,9 +39,10 @@ const FORWARDED_HOST: &str = "pd-forwarded-host";
 
 /// Serves `pdpb.PD`.
 #[derive(Clone)]
-pub(crate) struct PdService {
+pub struct PdService {
     pub(crate) control: Arc<Control>,
-    pub(crate) connections: Arc<Connections>,
+    /// The channels to the other nodes.
+    pub connections: Arc<Connections>,
     /// Becomes true when the node is stopping and its streams must end.
     pub(crate) stopping: watch::Receiver<bool>,
     /// Counts the PD calls that fail because region 1 has no reachable leader.
@@ -233,7 +234,8 @@ impl PdService {
         }
     }
 
-    pub(crate) async fn get_members(
+    /// Lists the nodes, and names the leader of region 1.
+    pub async fn get_members(
         &self,
         request: Request<GetMembersRequest>,
         time: Duration,
@@ -284,7 +286,8 @@ impl PdService {
         Ok(Response::new(stream))
     }
 
-    pub(crate) async fn get_region(
+    /// Looks up the region that holds a key, and its leader.
+    pub async fn get_region(
         &self,
         request: Request<GetRegionRequest>,
         time: Duration,
@@ -303,7 +306,8 @@ impl PdService {
             .await
     }
 
-    pub(crate) async fn get_region_by_id(
+    /// Looks up a region and its leader.
+    pub async fn get_region_by_id(
         &self,
         request: Request<GetRegionByIdRequest>,
         time: Duration,
@@ -313,7 +317,8 @@ impl PdService {
             .await
     }
 
-    pub(crate) async fn scan_regions(
+    /// Lists the regions of a range.
+    pub async fn scan_regions(
         &self,
         request: Request<ScanRegionsRequest>,
         time: Duration,

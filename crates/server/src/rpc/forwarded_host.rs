@@ -44,10 +44,7 @@ pub(crate) fn destination(connections: &Connections, headers: &mut http::HeaderM
 }
 
 /// Forwards a call and returns its response.
-pub(crate) async fn forward(
-    mut channel: Channel,
-    request: http::Request<Body>,
-) -> http::Response<Body> {
+pub async fn forward(mut channel: Channel, request: http::Request<Body>) -> http::Response<Body> {
     let response = async {
         poll_fn(|context| channel.poll_ready(context)).await?;
         channel.call(request).await

@@ -68,7 +68,7 @@ const UNVERIFIED_STREAMS_MAX: u32 = 8;
 ///
 /// # Errors
 /// The address cannot be bound. The message names the address and says what to do.
-pub(crate) async fn bind(address: &str) -> Result<TcpListener, NodeError> {
+pub async fn bind(address: &str) -> Result<TcpListener, NodeError> {
     TcpListener::bind(address).await.map_err(|error| {
         NodeError::Refused(match error.kind() {
             io::ErrorKind::AddrInUse => format!(
@@ -88,13 +88,14 @@ pub fn serve_port(
     handlers: Handlers,
 ) -> BoxFuture<'static, ()> {
     let (stop, stopping) = watch::channel(false);
-    let metrics = Arc::new(ServerMetrics::new());
+    let metrics = Arc::new(ServerMetrics::default());
     let waits = metrics.request_memory_waits.clone();
     let server = PortServer {
         services: PortServices {
             handlers: Arc::new(handlers),
             memory: Arc::new(RequestMemory::new(config, waits)),
-            pools: Pools::start(None),
+            pools: Pools::start(),
+            api: None,
             router: axum::Router::new(),
             forwarded_hosts: None,
             exchange: None,

@@ -1,8 +1,8 @@
 //! Infrastructure shared by all services: the node's port, deadlines, memory budgets, forwarding,
 //! and calls to the store.
 
+pub(crate) mod api_hook;
 mod connection_log;
-pub(crate) mod data_api;
 pub(crate) mod deadline;
 pub(crate) mod forwarded_host;
 pub(crate) mod forwarding;

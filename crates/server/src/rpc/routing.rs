@@ -25,7 +25,7 @@ use tonic::Status;
 use tonic::body::Body as CallBody;
 use tonic::codegen::{Body, Service, StdError, http};
 
-use super::data_api::{ApiRequest, ApiRunner, Refusal, is_api};
+use super::api_hook::{ApiHook, ApiRefusal, is_api};
 use super::forwarded_host::{Destination, destination, forward};
 use super::handlers::{Handler, Handlers};
 use super::offload::{LARGE_MESSAGE_BYTES, Offload, Pool};
@@ -52,17 +52,15 @@ static ACCEPT_ENCODING: http::HeaderName = http::HeaderName::from_static("grpc-a
 pub(crate) struct Pools {
     pub(crate) calls: Pool,
     pages: Pool,
-    api: Option<Arc<ApiRunner>>,
 }
 
 impl Pools {
     /// Starts the pools. The pool for calls gets as many threads as the network runtime.
-    pub(crate) fn start(api: Option<Arc<ApiRunner>>) -> Arc<Self> {
+    pub(crate) fn start() -> Arc<Self> {
         let threads = Handle::current().metrics().num_workers();
         Arc::new(Pools {
             calls: Pool::start("offload-calls", threads),
             pages: Pool::start("offload-pages", 1),
-            api,
         })
     }
 }
@@ -74,6 +72,8 @@ pub(crate) struct PortServices {
     pub(crate) memory: Arc<RequestMemory>,
     pub(crate) pools: Arc<Pools>,
     pub(crate) router: Router,
+    /// If set, serves `/api`.
+    pub(crate) api: Option<ApiHook>,
     /// If set, finds the target store of a TiKV call that asks to be forwarded.
     pub(crate) forwarded_hosts: Option<Arc<Connections>>,
     /// If set, serves Raft message streams from other stores.
@@ -110,7 +110,7 @@ where
         let of_router = |response: http::Response<_>| response.map(EitherBody::Right);
         let ready = |response| std::future::ready(Ok(of_call(response))).boxed();
         if is_api(request.uri().path())
-            && let Some(api) = &self.pools.api
+            && let Some(api) = &self.api
         {
             return self.api_request(api.clone(), request.map(RouterBody::new));
         }
@@ -173,14 +173,14 @@ where
 }
 
 impl PortServices {
-    fn api_request(&self, api: Arc<ApiRunner>, mut request: ApiRequest) -> Responding {
+    fn api_request(&self, api: ApiHook, mut request: http::Request<RouterBody>) -> Responding {
         if let Some(caller) = &self.caller {
             request.extensions_mut().insert(caller.address);
         }
         let user = self.api_user();
         let slot = self.slot.clone();
         Box::pin(async move {
-            let mut response = api.respond(user, request).await;
+            let mut response = api(user, request).await;
             if let Some(slot) = slot.and_then(|slot| slot.upgrade()) {
                 response = response.map(|body| slot.unread().watch(body));
             }
@@ -189,19 +189,19 @@ impl PortServices {
     }
 
     /// Admits the connection to the HTTP API, and returns its user. No header has a part in this.
-    fn api_user(&self) -> Result<Option<String>, Refusal> {
+    fn api_user(&self) -> Result<Option<String>, ApiRefusal> {
         if let Some(limit) = self.access.limit() {
-            return Err(Refusal::Denied(limit.to_owned()));
+            return Err(ApiRefusal::Denied(limit.to_owned()));
         }
         let caller = self.caller.as_ref().expect("a node identifies its callers");
         if let Some(reason) = caller.node_rejection() {
-            return Err(Refusal::Unavailable(reason));
+            return Err(ApiRefusal::Unavailable(reason));
         }
         caller
             .require(Role::Client, "/api")
-            .map_err(Refusal::Denied)?;
+            .map_err(ApiRefusal::Denied)?;
         match self.claim_slot(Cost::Values) {
-            Some(reason) => Err(Refusal::Unavailable(reason)),
+            Some(reason) => Err(ApiRefusal::Unavailable(reason)),
             None => Ok(self.has_certificate.then(|| caller.name().to_owned())),
         }
     }

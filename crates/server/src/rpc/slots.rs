@@ -33,7 +33,7 @@ const RESERVED_MAX: u32 = 192;
 const SHORTAGE_PERCENT: usize = 90;
 
 /// The connection slots of a port.
-pub(crate) struct Slots {
+pub struct Slots {
     clients_max: u32,
     reserved: u32,
     /// The slots of clients and guests.
@@ -84,7 +84,8 @@ pub(crate) struct Slot {
 }
 
 impl Slots {
-    pub(crate) fn new(clients_max: u64) -> Arc<Self> {
+    /// Creates the slots for `clients_max` connections of clients, and for the other kinds.
+    pub fn new(clients_max: u64) -> Arc<Self> {
         let clients_max = clients_max.min(u64::from(u32::MAX - RESERVED_MAX)) as u32;
         let reserved = (clients_max / CLIENTS_PER_RESERVED).clamp(RESERVED_MIN, RESERVED_MAX);
         Arc::new(Slots {
@@ -126,7 +127,7 @@ impl Slots {
     }
 
     /// If clients hold nearly all of their slots, describes the client that holds the most.
-    pub(crate) fn shortage(&self) -> Option<String> {
+    pub fn shortage(&self) -> Option<String> {
         let table = self.table.lock();
         let used = table.clients.len();
         if used * 100 < self.clients_max as usize * SHORTAGE_PERCENT {

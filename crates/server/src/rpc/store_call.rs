@@ -7,7 +7,7 @@ use strata_raftstore::{Error, RegionResponse, Request, StoreHandle, Timeline};
 use tokio::sync::oneshot;
 
 /// Executes a request and waits for its result.
-pub(crate) async fn call(store: &StoreHandle, request: Request) -> Result<RegionResponse, Error> {
+pub async fn call(store: &StoreHandle, request: Request) -> Result<RegionResponse, Error> {
     traced_call(store, request, &mut Timeline::default()).await
 }
 

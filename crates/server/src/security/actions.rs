@@ -16,7 +16,7 @@ const ACTIONS_MAX: usize = 16;
 const TEXT_CHARS_MAX: usize = 200;
 
 #[derive(Default)]
-pub(crate) struct Actions(Mutex<Vec<UserAction>>);
+pub struct Actions(Mutex<Vec<UserAction>>);
 
 impl Actions {
     pub(super) fn add(&self, text: &str) {
@@ -32,7 +32,7 @@ impl Actions {
         });
     }
 
-    pub(crate) fn list(&self) -> Vec<UserAction> {
+    pub fn list(&self) -> Vec<UserAction> {
         self.0.lock().clone()
     }
 }

@@ -40,13 +40,14 @@ const REJECTED: &str =
     "the cluster rejects this node, so it serves only /healthz, /readyz and /metrics: see its log";
 
 /// The state that all callers of a node share.
-pub(crate) struct Callers {
+pub struct Callers {
     cluster: Arc<Cluster>,
     security: Option<Arc<Security>>,
     recent: RecentCallers,
     /// The recent certificates with several common names.
     ambiguous: RecentCallers,
-    pub(crate) actions: Actions,
+    /// The recent changes that users have made through this node.
+    pub actions: Actions,
     refusals: IntCounter,
     warnings: WarningLimit,
     logger: Logger,
@@ -105,7 +106,7 @@ impl Callers {
     }
 
     /// Returns the subjects of the recent certificates that count as the first of several names.
-    pub(crate) fn ambiguous_names(&self) -> Vec<String> {
+    pub fn ambiguous_names(&self) -> Vec<String> {
         if uses_last_name(&self.cluster.access()) {
             return Vec::new();
         }
@@ -146,7 +147,7 @@ fn valid_name(name: Option<String>) -> String {
 }
 
 /// The user who opened a connection, or who originally made a forwarded call.
-pub(crate) struct Caller {
+pub struct Caller {
     callers: Arc<Callers>,
     /// Empty if the caller has no certificate, or no valid name in it.
     name: String,
@@ -175,11 +176,12 @@ impl Caller {
     ///
     /// # Errors
     /// The request has not passed [`Caller::admit`].
-    pub(crate) fn of(extensions: &Extensions) -> Result<&Arc<Caller>, Status> {
+    pub fn of(extensions: &Extensions) -> Result<&Arc<Caller>, Status> {
         (extensions.get()).ok_or_else(|| Status::internal("the call has no caller"))
     }
 
-    pub(crate) fn name(&self) -> &str {
+    /// Returns the user's name under the current policy, or an empty string if there is none.
+    pub fn name(&self) -> &str {
         user_name(
             &self.callers.cluster.access(),
             &self.name,

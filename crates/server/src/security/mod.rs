@@ -27,15 +27,17 @@ use crate::config::options::NodeError;
 use crate::config::{SecurityConfig, Switch};
 use crate::protocol;
 
-pub(crate) use caller::{Caller, Callers, FORWARDED, FORWARDED_HOST};
-pub(crate) use monitor::CertificateMonitor;
+pub use caller::Caller;
+pub use caller::Callers;
+pub(crate) use caller::{FORWARDED, FORWARDED_HOST};
+pub use monitor::CertificateMonitor;
 use rules::OPEN_PAGES;
 
 /// Loads the node's certificates, if any are configured.
 ///
 /// # Errors
 /// A file cannot be used. The message names the file and the problem.
-pub(crate) fn open(
+pub fn open(
     config: &SecurityConfig,
     advertised: &str,
     logger: &Logger,

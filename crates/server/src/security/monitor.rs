@@ -10,7 +10,7 @@ use strata_net::Security;
 use strata_proto::stratapb::CertificateReport;
 
 /// Checks the TLS certificates and caches the result, so that readers never wait for file I/O.
-pub(crate) struct CertificateMonitor {
+pub struct CertificateMonitor {
     security: Arc<Security>,
     expiry: GaugeVec,
     logger: Logger,
@@ -18,7 +18,8 @@ pub(crate) struct CertificateMonitor {
 }
 
 impl CertificateMonitor {
-    pub(crate) fn new(security: Arc<Security>, expiry: GaugeVec, logger: Logger) -> Self {
+    /// Creates a monitor that shows the expiry times in `expiry`.
+    pub fn new(security: Arc<Security>, expiry: GaugeVec, logger: Logger) -> Self {
         CertificateMonitor {
             security,
             expiry,
@@ -29,7 +30,7 @@ impl CertificateMonitor {
 
     /// Reloads and verifies the certificates, and logs each new problem. `now` is the time since
     /// the Unix epoch.
-    pub(crate) fn check(&self, now: Duration) {
+    pub fn check(&self, now: Duration) {
         let status = self.security.credentials.check(now);
         match status.expires_at {
             Some(seconds) => self
@@ -54,7 +55,8 @@ impl CertificateMonitor {
         }
     }
 
-    pub(crate) fn report(&self) -> CertificateReport {
+    /// Returns the result of the last check.
+    pub fn report(&self) -> CertificateReport {
         self.latest.lock().clone()
     }
 }

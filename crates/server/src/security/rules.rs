@@ -5,7 +5,7 @@ use strata_proto::rpc::{self, Callers};
 use strata_proto::stratapb::Role;
 
 /// The lowest role that may use a path, or `None` if anyone may.
-pub(crate) type Need = Option<Role>;
+pub type Need = Option<Role>;
 
 const ANYONE: Need = None;
 const CLIENT: Need = Some(Role::Client);
@@ -16,7 +16,7 @@ pub(super) const OPEN_PAGES: [&str; 3] = ["/healthz", "/readyz", "/metrics"];
 
 /// The rules of the HTTP routes. A segment in braces matches any segment.
 #[rustfmt::skip]
-const PAGES: &[(Need, &[&str])] = &[
+pub const PAGES: &[(Need, &[&str])] = &[
     (ANYONE, &OPEN_PAGES),
     (CLIENT, &["/pd/api/v1/members", "/pd/api/v1/version", "/pd/api/v1/health"]),
     (ADMIN, &[
@@ -67,40 +67,10 @@ fn matches(route: &str, path: &str) -> bool {
 }
 
 #[cfg(test)]
-pub(crate) mod tests {
+mod tests {
     use std::collections::BTreeSet;
-    use std::path::Path;
 
     use super::*;
-
-    /// Returns the contents of each file in `dir`, which is a path relative to this crate's root.
-    fn sources(dir: &str) -> Vec<String> {
-        let package = std::env::var_os("CARGO_MANIFEST_DIR").unwrap();
-        let entries = std::fs::read_dir(Path::new(&package).join(dir)).unwrap();
-        let read = |entry: std::io::Result<std::fs::DirEntry>| {
-            std::fs::read_to_string(entry.unwrap().path()).ok()
-        };
-        entries.filter_map(read).collect()
-    }
-
-    /// Returns every route that is registered with the HTTP router.
-    pub(crate) fn declared_routes() -> Vec<String> {
-        let routes = |source: &String| {
-            let calls = source.split(".route(").skip(1);
-            Vec::from_iter(calls.map(|call| call.split('"').nth(1).unwrap().to_owned()))
-        };
-        sources("src/http").iter().flat_map(routes).collect()
-    }
-
-    #[test]
-    fn every_route_has_exactly_one_rule() {
-        let mut declared = declared_routes();
-        let mut listed =
-            Vec::from_iter(PAGES.iter().flat_map(|(_, routes)| routes.iter().copied()));
-        declared.sort();
-        listed.sort_unstable();
-        assert_eq!(listed, declared);
-    }
 
     /// `BatchCommands` is the one exception. It may stay open, because each of its commands is
     /// checked separately.

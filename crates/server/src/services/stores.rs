@@ -11,7 +11,6 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::add_handlers;
 use crate::config::options::check_address;
-use crate::overview::Overview;
 use crate::rpc::forwarding::{serve, status};
 use crate::rpc::handlers::{Handlers, RpcResult};
 use crate::transport::{SnapshotReplyStream, SnapshotServer};
@@ -21,7 +20,6 @@ use crate::transport::{SnapshotReplyStream, SnapshotServer};
 pub(crate) struct TransportService {
     pub(crate) snapshots: SnapshotServer,
     pub(crate) control: Arc<Control>,
-    pub(crate) overview: Arc<Overview>,
 }
 
 impl TransportService {
@@ -30,7 +28,6 @@ impl TransportService {
             rpc::stores::ReportRegions => report_regions,
             rpc::stores::Coordinate => coordinate,
             rpc::stores::Join => join,
-            rpc::stores::Share => share,
         );
         add_handlers!(handlers.streaming(&self),
             rpc::stores::SendSnapshot => send_snapshot,
@@ -75,15 +72,5 @@ impl TransportService {
                 .map_err(|error| Status::invalid_argument(error.to_string()))?;
         }
         serve(&self.control, request, calls::Join, time).await
-    }
-
-    async fn share(&self, request: Request<NodeSummary>, _: Duration) -> RpcResult<ShareReply> {
-        let summary = request.into_inner();
-        if let Err(reason) = strata_diagnosis::summary::check(self.control.cluster(), &summary) {
-            self.overview.on_refused_summary(summary);
-            return Err(Status::invalid_argument(reason));
-        }
-        self.overview.on_summary(summary);
-        Ok(Response::new(ShareReply {}))
     }
 }

@@ -44,7 +44,7 @@ const REPORTS_IN_MESSAGE: usize = 1000;
 
 /// Serves `Strata`.
 #[derive(Clone)]
-pub(crate) struct ToolService {
+pub struct ToolService {
     pub(crate) control: Arc<Control>,
     pub(crate) connections: Arc<Connections>,
     pub(crate) store: StoreHandle,
@@ -56,7 +56,7 @@ pub(crate) struct ToolService {
 
 impl ToolService {
     /// Carries out a keyspace change, spending at most `time` on it.
-    pub(crate) async fn work_on_keyspace(
+    pub async fn work_on_keyspace(
         &self,
         caller: Arc<Caller>,
         request: ChangeKeyspaceRequest,
@@ -374,7 +374,8 @@ impl ToolService {
         Ok(Response::new(Box::pin(progress)))
     }
 
-    pub(crate) async fn status(
+    /// Returns the stores and the totals of the cluster.
+    pub async fn status(
         &self,
         request: Request<StatusRequest>,
         time: Duration,

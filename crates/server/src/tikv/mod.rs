@@ -46,7 +46,7 @@ use crate::trace::{Trace, Tracer};
 
 use raw_calls::RawCall;
 use refusal::{Refusal, outcome_of, refuse, refuse_outcome};
-pub(crate) use txn_host::txn_service;
+pub use txn_host::txn_service;
 
 /// Serves `tikvpb.Tikv`.
 #[derive(Clone)]

@@ -30,7 +30,7 @@ pub(crate) enum Refusal {
 /// Builds a region error that published clients do not retry. It sets `raft_entry_too_large`,
 /// whatever the real cause is. That is the only region error whose message every client passes
 /// straight to the application.
-pub(crate) fn final_error(message: String) -> errorpb::Error {
+pub fn final_error(message: String) -> errorpb::Error {
     errorpb::Error {
         message,
         raft_entry_too_large: Some(errorpb::RaftEntryTooLarge::default()),

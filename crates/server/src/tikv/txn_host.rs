@@ -31,7 +31,7 @@ struct NodeTxnHost {
 }
 
 /// Creates the node's transaction service.
-pub(crate) fn txn_service(
+pub fn txn_service(
     store: StoreHandle,
     control: Arc<Control>,
     connections: Arc<Connections>,

@@ -44,9 +44,9 @@ use strata_proto::stratapb::Pulse;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 /// The bytes that start every stream. The last byte is the version.
-pub(crate) const PREFACE: [u8; 8] = *b"\xd7strata\x01";
+pub const PREFACE: [u8; 8] = *b"\xd7strata\x01";
 /// An empty frame: a ping from the sender, a pong from the receiver.
-pub(crate) const EMPTY_FRAME: [u8; LENGTH_BYTES] = [0; LENGTH_BYTES];
+pub const EMPTY_FRAME: [u8; LENGTH_BYTES] = [0; LENGTH_BYTES];
 /// The first byte of a pulse.
 const PULSE_MARK: u8 = 1;
 /// The first byte of a fragment.
@@ -64,25 +64,37 @@ const COPIED_BYTES_MAX: usize = 32 << 10;
 
 /// Why a frame could not be read.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum FrameError {
+pub enum FrameError {
+    /// The other side has closed the connection.
     #[error("the connection was closed")]
     Closed,
+    /// The socket has failed.
     #[error("{0}")]
     Failed(#[from] io::Error),
+    /// The stream does not begin with [`PREFACE`].
     #[error("unrecognized Raft stream preface")]
     Preface,
+    /// A frame exceeds the limit.
     #[error("a frame of {bytes} bytes exceeds the limit of {bytes_max}")]
-    TooLarge { bytes: usize, bytes_max: usize },
+    TooLarge {
+        /// The size of the frame.
+        bytes: usize,
+        /// The limit.
+        bytes_max: usize,
+    },
+    /// Nothing has arrived for this long.
     #[error("no data received for {0:?}")]
     Silent(Duration),
+    /// A store has refused the other, for this reason.
     #[error("{0}")]
     Refused(String),
+    /// A frame cannot be decoded.
     #[error("malformed frame: {0}")]
     Malformed(#[from] prost::DecodeError),
 }
 
 /// Appends a frame with a single message, for a handshake or its response.
-pub(crate) fn put_frame(into: &mut Vec<u8>, message: &impl Message) {
+pub fn put_frame(into: &mut Vec<u8>, message: &impl Message) {
     let bytes = message.encoded_len();
     put_length(into, bytes);
     into.reserve(bytes);
@@ -92,7 +104,7 @@ pub(crate) fn put_frame(into: &mut Vec<u8>, message: &impl Message) {
 }
 
 /// Appends a frame of Raft messages. `messages` holds each message with its encoded length.
-pub(crate) fn put_messages(into: &mut impl BufMut, messages: &[(RaftMessage, usize)]) {
+pub fn put_messages(into: &mut impl BufMut, messages: &[(RaftMessage, usize)]) {
     let bytes = messages.iter().map(|(_, bytes)| framed_bytes(*bytes)).sum();
     put_length(into, bytes);
     let space = into.remaining_mut();
@@ -106,9 +118,9 @@ pub(crate) fn put_messages(into: &mut impl BufMut, messages: &[(RaftMessage, usi
 
 /// A keepalive, optionally with the sender's wall clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Ping {
+pub struct Ping {
     /// The sender's wall clock, in milliseconds since 1970.
-    pub(crate) wall_ms: Option<u64>,
+    pub wall_ms: Option<u64>,
 }
 
 impl Ping {
@@ -116,7 +128,7 @@ impl Ping {
     const BYTES: usize = 1 + size_of::<u64>();
 
     /// Appends the ping as a frame.
-    pub(crate) fn put(self, into: &mut impl BufMut) {
+    pub fn put(self, into: &mut impl BufMut) {
         let Some(wall_ms) = self.wall_ms else {
             return into.put_slice(&EMPTY_FRAME);
         };
@@ -126,7 +138,7 @@ impl Ping {
     }
 
     /// Parses a frame as a ping. Returns `None` for any other frame.
-    pub(crate) fn of_frame(frame: &[u8]) -> Option<Self> {
+    pub fn of_frame(frame: &[u8]) -> Option<Self> {
         if frame.is_empty() {
             return Some(Ping { wall_ms: None });
         }
@@ -230,7 +242,7 @@ fn put_length(into: &mut impl BufMut, bytes: usize) {
 }
 
 /// Reads frames from a connection. All methods are cancellation-safe.
-pub(crate) struct FrameReader<R> {
+pub struct FrameReader<R> {
     from: R,
     buffer: BytesMut,
     /// Number of reads that returned data.
@@ -238,7 +250,8 @@ pub(crate) struct FrameReader<R> {
 }
 
 impl<R: AsyncRead + Unpin> FrameReader<R> {
-    pub(crate) fn new(from: R) -> Self {
+    /// Creates a reader of the frames in `from`.
+    pub fn new(from: R) -> Self {
         FrameReader {
             from,
             buffer: BytesMut::new(),
@@ -252,7 +265,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     }
 
     /// Reads and checks the preface.
-    pub(crate) async fn preface(&mut self) -> Result<(), FrameError> {
+    pub async fn preface(&mut self) -> Result<(), FrameError> {
         while self.buffer.len() < PREFACE.len() {
             self.read(PREFACE.len()).await?;
         }
@@ -264,7 +277,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     }
 
     /// Reads the next frame, which may be at most `bytes_max` long.
-    pub(crate) async fn next(&mut self, bytes_max: usize) -> Result<Bytes, FrameError> {
+    pub async fn next(&mut self, bytes_max: usize) -> Result<Bytes, FrameError> {
         loop {
             let mut missing = LENGTH_BYTES;
             if let Some(length) = self.buffer.first_chunk() {

@@ -38,17 +38,16 @@ use crate::config::TransportConfig;
 use crate::connections::Connections;
 use crate::metrics::ServerMetrics;
 
-pub(crate) use frames::PREFACE;
 #[cfg(test)]
-pub(crate) use frames::{
-    EMPTY_FRAME, FrameError, FrameReader, Ping, messages_between, put_frame, put_messages,
-};
+pub(crate) use frames::messages_between;
+pub use frames::{EMPTY_FRAME, FrameError, FrameReader, PREFACE, Ping, put_frame, put_messages};
 pub(crate) use handshake::HandshakeAcceptor;
 pub(crate) use receiver::ExchangeServer;
+pub use snapshot::Attached;
 pub(crate) use snapshot::{
-    Attached, AttachedStore, NodeTransport, RegionSnapshots, SnapshotLink, SnapshotReplyStream,
-    SnapshotServer, SnapshotStreams, SnapshotTransfer,
+    AttachedStore, NodeTransport, SnapshotLink, SnapshotReplyStream, SnapshotServer,
 };
+pub use snapshot::{RegionSnapshots, SnapshotStreams, SnapshotTransfer};
 
 use queue::MessageQueue;
 

@@ -3,14 +3,10 @@
 use crate::args::{Global, NodeArgs};
 use crate::exit::{Context, Failure, Outcome};
 use crate::signals::{Hangup, Stop};
-use futures::future::BoxFuture;
 use std::collections::BTreeMap;
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::Command;
-use std::sync::Arc;
-use strata_gateway::{Gateway, Settings};
-use strata_server::node::{ApiContext, ApiRequest, ApiResponse, DataApi};
 use strata_server::{NodeError, NodeOptions, network_threads};
 
 /// Runs the node.
@@ -33,43 +29,11 @@ pub fn run(global: &Global, args: NodeArgs) -> Outcome {
         .context("cannot start the node's threads")?;
     runtime.block_on(async {
         let mut stop = Stop::new(Hangup::StopsInTerminal)?;
-        match strata_server::node::run(options, Some(new_api), async move { stop.wait().await })
-            .await
-        {
+        match strata_node::run(options, async move { stop.wait().await }).await {
             Err(NodeError::Restart) => Err(restart(binary)),
             ended => ended.map_err(failure),
         }
     })
-}
-
-/// Connects the gateway to the server, neither of which depends on the other.
-struct GatewayApi(Arc<Gateway>);
-
-impl DataApi for GatewayApi {
-    fn serve(&self, user: Option<String>, request: ApiRequest) -> BoxFuture<'static, ApiResponse> {
-        Box::pin(self.0.clone().serve(user, request))
-    }
-
-    fn watchers(&self) -> usize {
-        self.0.watchers()
-    }
-
-    fn memory_used(&self) -> usize {
-        self.0.memory_used()
-    }
-}
-
-fn new_api(node: ApiContext) -> Arc<dyn DataApi> {
-    Arc::new(GatewayApi(Gateway::new(Settings {
-        endpoint: node.endpoint,
-        cluster_id: node.cluster_id,
-        security: node.security,
-        memory_bytes: node.memory_bytes,
-        hosts: node.hosts,
-        is_enabled: node.is_enabled,
-        is_cut_off: node.is_cut_off,
-        stopping: node.stopping,
-    })))
 }
 
 /// Restarts the node by re-executing the same command line in this process, so that no supervisor

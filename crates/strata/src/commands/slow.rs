@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use serde_json::{Value, json};
+use strata_diagnosis::pages::slow::{SlowPage, SlowRequest};
 use strata_diagnosis::pages::status::StatusPage;
-use strata_server::pages::slow::{SlowPage, SlowRequest};
 
 use crate::args::{Global, SlowArgs};
 use crate::diagnosis::diagnose;

@@ -80,7 +80,7 @@ impl Node {
         let (running, stopped) = oneshot::channel::<()>();
         let task = runtime.spawn(async move {
             let stopped = async move { drop(stopped.await) };
-            if let Err(error) = strata_server::node::run(options, None, stopped).await {
+            if let Err(error) = strata_node::run(options, stopped).await {
                 eprintln!("the node has stopped: {error}");
             }
         });

@@ -86,10 +86,10 @@ const QUEUE_TIMEOUT: Duration = Duration::from_secs(2);
 /// A command that has waited this long for memory is rejected as busy. After a longer wait, its
 /// client might have timed out or reconnected, and sent newer writes. The abandoned command could
 /// then overwrite those writes.
-pub(crate) const MEMORY_WAIT_MAX: Duration = Duration::from_secs(10);
+pub const MEMORY_WAIT_MAX: Duration = Duration::from_secs(10);
 /// A stream is closed if one of its messages may have been buffered for this long before the node
 /// read it. The value is safely below the 30-second timeout of Go clients.
-pub(crate) const BACKLOG_AGE_MAX: Duration = Duration::from_secs(20);
+pub const BACKLOG_AGE_MAX: Duration = Duration::from_secs(20);
 
 const _: () = assert!(MESSAGE_BYTES_MAX <= BYTES_MAX);
 

@@ -35,28 +35,28 @@ struct Transfer {
 
 /// Counters of one region.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct RegionSnapshots {
+pub struct RegionSnapshots {
     /// Snapshots that another store received completely.
-    pub(crate) sent: u64,
+    pub sent: u64,
     /// Snapshots that this store received completely.
-    pub(crate) received: u64,
+    pub received: u64,
     /// Chunks sent, including those on interrupted streams.
-    pub(crate) chunks_sent: u64,
+    pub chunks_sent: u64,
     /// Transfers in flight, in the order in which they started.
-    pub(crate) in_flight: Vec<SnapshotTransfer>,
+    pub in_flight: Vec<SnapshotTransfer>,
 }
 
 /// A snapshot transfer in flight.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct SnapshotTransfer {
+pub struct SnapshotTransfer {
     /// Whether this store is the sender.
-    pub(crate) outgoing: bool,
+    pub outgoing: bool,
     /// The store at the other end.
-    pub(crate) store_id: u64,
+    pub store_id: u64,
     /// Bytes of the snapshot that the receiver has so far.
-    pub(crate) held_bytes: u64,
+    pub held_bytes: u64,
     /// Total size of the snapshot's files.
-    pub(crate) total_bytes: u64,
+    pub total_bytes: u64,
 }
 
 impl SnapshotCounts {

@@ -48,8 +48,9 @@ use crate::connections::Connections;
 use crate::metrics::ServerMetrics;
 
 pub(crate) use accept::SnapshotServer;
+pub use counts::RegionSnapshots;
+pub use counts::SnapshotTransfer;
 use counts::{InFlight, SnapshotCounts};
-pub(crate) use counts::{RegionSnapshots, SnapshotTransfer};
 
 /// The store operations that snapshot transfers need.
 pub(crate) trait SnapshotStore: Send + Sync + 'static {
@@ -109,7 +110,7 @@ impl SnapshotStore for AttachedStore {
 
 /// The dependencies that exist only once the store is running.
 #[derive(Clone)]
-pub(crate) struct Attached {
+pub struct Attached {
     pub(crate) store: Arc<dyn SnapshotStore>,
     pub(crate) stopping: watch::Receiver<bool>,
 }
@@ -123,7 +124,7 @@ pub(crate) type SnapshotFrames = BoxStream<SnapshotFrame>;
 type ReplySender = mpsc::Sender<Result<SnapshotReply, Status>>;
 
 /// A [`SnapshotLink`] with its file store type erased.
-pub(crate) trait SnapshotStreams: Send + Sync + 'static {
+pub trait SnapshotStreams: Send + Sync + 'static {
     /// Starts sending a snapshot to a store, and reports the outcome once. Never blocks.
     ///
     /// An earlier snapshot for the same peer may still be in flight. Raft has abandoned that

@@ -96,7 +96,7 @@ impl Node {
         let transport = config.transport.clone();
         let connections = Connections::in_memory(store_id, addresses, config);
         let manager = SnapshotManager::open(files.clone(), 1 << 30).unwrap();
-        let metrics = Arc::new(ServerMetrics::new());
+        let metrics = Arc::new(ServerMetrics::default());
         let logger = Logger::root(slog::Discard, slog::o!());
         let runtime = Handle::current();
         let link = SnapshotLink::new(

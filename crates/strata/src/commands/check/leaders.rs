@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use strata_client::Scheduler;
-use strata_server::pages::region::RegionPage;
+use strata_diagnosis::pages::region::RegionPage;
 use tokio::task::JoinSet;
 
 /// Interval between polls of a store.

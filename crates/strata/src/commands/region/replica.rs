@@ -10,8 +10,8 @@ use crate::output;
 use serde_json::{Value, json};
 use std::time::Duration;
 use strata_client::{RegionInfo, Scheduler};
+use strata_diagnosis::pages::region::RegionPage;
 use strata_proto::metapb::Peer;
-use strata_server::pages::region::RegionPage;
 
 /// Timeout for fetching a page. A running node responds much sooner.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(2);

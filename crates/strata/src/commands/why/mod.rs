@@ -11,10 +11,10 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use strata_client::{RawClient, RegionInfo, Security};
 use strata_diagnosis::findings::Remedy;
+use strata_diagnosis::pages::region::{RegionPage, SampledCall, SampledWrite};
 use strata_diagnosis::pages::why::FindingEntry;
 use strata_diagnosis::survey::Diagnosis;
 use strata_proto::stratapb::SchedulingResponse;
-use strata_server::pages::region::{RegionPage, SampledCall, SampledWrite};
 
 use crate::args::{Global, WhyArgs};
 use crate::commands::region::routing_key;

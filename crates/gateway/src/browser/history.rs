@@ -1,0 +1,100 @@
+//! The commits that have changed a key or a prefix, each with the command that undoes it.
+
+use maud::{Html, html};
+use strata_keys::text::{abbreviated, printable};
+
+use super::folder::folder_of;
+use super::place::Place;
+use super::value;
+use crate::html::prose;
+use crate::problem::Result;
+use crate::route::Call;
+use crate::route::history::{Commit, History, read};
+
+/// Maximum number of commits on a page.
+const COMMITS_MAX: usize = 20;
+
+pub(super) async fn of_key(call: &Call<'_>, place: &Place, host: &str) -> Result<Html> {
+    let history = read(call, COMMITS_MAX).await?;
+    let text = |commit: &Commit| Some(value::text(&commit.value.as_ref()?.0));
+    Ok(list(host, &history, place, |index, commit| {
+        let older = history.items.get(index + 1).and_then(text);
+        html! {
+            @if let Some(newer) = text(commit) {
+                @if history.next.is_some() && index + 1 == history.items.len() {
+                    p.quiet { "The previous version is on the next page, so this is the whole value:" }
+                }
+                (value::difference(&older.unwrap_or_default(), &newer))
+            } @else {
+                b.state-bad { "deleted" }
+            }
+        }
+    }))
+}
+
+pub(super) async fn of_prefix(call: &Call<'_>, place: &Place, host: &str) -> Result<Html> {
+    let prefix = place.prefix.0.as_slice();
+    let history = read(call, COMMITS_MAX).await?;
+    let changes = |_, commit: &Commit| {
+        let (key, deletions) = (&commit.key.0, commit.entry.deletions);
+        html! {
+            @if deletions > 0 { b.state-bad { (deletions) " deleted" } " " }
+            @if commit.puts > 0 { (commit.puts) " written " }
+            @if commit.puts + deletions > 1 { "starting at " }
+            a href=(place.link(&[("key", key)])) { code { (abbreviated(key)) } }
+            @if let Some(folder) = folder_of(key, prefix) {
+                " · " a href=(place.folder_link(folder)) { "only " code { (abbreviated(folder)) } }
+            }
+        }
+    };
+    Ok(html! {
+        (place.tabs())
+        @if let Some(commit) = history.most_deletions.as_ref().filter(|commit| commit.deletions > 1) {
+            p.problem {
+                "The largest deletion removed " b { (commit.deletions) " keys" } " at " (commit.date) ". "
+                a href=(place.link_at(&commit.version.0.to_string(), true)) { "Go to that commit" }
+            }
+        }
+        (list(host, &history, place, changes))
+    })
+}
+
+/// Renders one page of the history of a key or a prefix. The callback `changes` gets each commit
+/// and its index on the page, and renders what that commit has changed.
+fn list(
+    host: &str,
+    history: &History,
+    place: &Place,
+    changes: impl Fn(usize, &Commit) -> Html,
+) -> Html {
+    let older = history.items.last().and_then(|commit| commit.entry.before);
+    html! {
+        @if history.items.is_empty() { p.quiet { "No transactional key has changed here." } }
+        ol.commits {
+            @for (index, commit) in history.items.iter().enumerate() {
+                li {
+                    time { (commit.entry.date) }
+                    div { (changes(index, commit)) }
+                    @if let (Some(before), Some(undo)) = (commit.entry.before, &commit.entry.undo) {
+                        a href=(place.link_at(&before.0.to_string(), false)) { "View before" }
+                        details {
+                            summary { "Undo" }
+                            "This command also undoes all later changes of "
+                            @match place.path() {
+                                [] if place.keyspace.is_empty() => "all keys, in every keyspace too. To spare the others, open a folder's history.",
+                                [] => "all keys. To spare the others, open a folder's history.",
+                                path => { "all keys that start with " code { (printable(path)) } "." },
+                            }
+                            // Without this flag, the command would go to a cluster on the user's own machine.
+                            pre.command { (undo) " --endpoints=" (shlex::try_quote(host).unwrap_or_default()) }
+                        }
+                    }
+                }
+            }
+        }
+        @if let (Some(_), Some(older)) = (&history.next, older) {
+            p { a rel="next" href=(place.link_at(&older.0.to_string(), place.history)) { "Older changes" } }
+        }
+        p.quiet { "History begins at " (history.begins.date) ": " (prose(history.begins.text)) }
+    }
+}

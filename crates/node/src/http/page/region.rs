@@ -1,0 +1,173 @@
+//! The region page.
+
+use std::collections::BTreeMap;
+use std::future::Future;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::{Path, State as Extracted};
+use axum::http::StatusCode;
+use axum::response::Response;
+use maud::{Html, html};
+use strata_diagnosis::findings::size;
+use strata_proto::KNOWN_LEADER_ONLY;
+use strata_proto::metapb::{Peer, Region};
+use strata_proto::pdpb::{GetRegionByIdRequest, GetRegionResponse};
+use strata_raftstore::{RegionState, WriteSample};
+use tonic::Request;
+use tonic::metadata::MetadataValue;
+
+use super::bounds::describe;
+use super::{frame, ms, note, response};
+use crate::http::{HttpState, Shared};
+use strata_server::CallSample;
+
+/// Timeout for a region lookup at the scheduler.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Waits for the scheduler to find a region and its leader. An error is the page that explains it.
+pub(super) async fn look_up(
+    response: impl Future<Output = tonic::Result<tonic::Response<GetRegionResponse>>>,
+) -> Result<(Region, Option<Peer>), Box<Response>> {
+    let failed = |reason: &str| {
+        note(
+            StatusCode::SERVICE_UNAVAILABLE,
+            "The region lookup failed.",
+            reason,
+        )
+    };
+    let missing = || {
+        note(
+            StatusCode::NOT_FOUND,
+            "Region not found.",
+            "The cluster page lists regions and problems.",
+        )
+    };
+    let response = tokio::time::timeout(LOOKUP_TIMEOUT, response).await;
+    let response = response.map_err(|_| failed("The scheduler is not responding."))?;
+    let found = response
+        .map_err(|status| failed(status.message()))?
+        .into_inner();
+    Ok((found.region.ok_or_else(missing)?, found.leader))
+}
+
+pub(super) fn invalid_id() -> Response {
+    note(
+        StatusCode::BAD_REQUEST,
+        "Invalid region ID.",
+        "Enter a number, such as 2.",
+    )
+}
+
+/// Serves `GET /regions/ID`.
+pub(in crate::http) async fn region(Extracted(state): Shared, Path(id): Path<String>) -> Response {
+    let Ok(id) = id.parse::<u64>() else {
+        return invalid_id();
+    };
+    let here = state.store.region_state(id);
+    let (region, leader) = match &here {
+        Some(found) => (found.region.clone(), found.leader),
+        None => {
+            let request = GetRegionByIdRequest {
+                region_id: id,
+                ..Default::default()
+            };
+            let mut request = Request::new(request);
+            let set = MetadataValue::from_static("1");
+            request.metadata_mut().insert(KNOWN_LEADER_ONLY, set);
+            match look_up(state.pd.get_region_by_id(request, state.scheduler_time())).await {
+                Ok(found) => found,
+                Err(page) => return *page,
+            }
+        }
+    };
+    let samples = state.store.metrics().write_stages.samples_of(id);
+    let title = format!("Region {id}");
+    let content = html! {
+        h1 { (title) }
+        (of_region(&state, &region, leader.as_ref()))
+        @if let Some(found) = &here { (replica(found)) }
+        h2 { "Request latency" }
+        (calls(&state.metrics.samples_of(id)))
+        h2 { "Write latency by stage" }
+        (stages(&samples))
+    };
+    response(StatusCode::OK, frame(&title, content))
+}
+
+fn of_region(state: &Arc<HttpState>, region: &Region, leader: Option<&Peer>) -> Html {
+    let names = &state.overview.evaluation().key_names;
+    html! {
+        dl {
+            dt { "Holds" } dd { (describe(&region.start_key, &region.end_key, names)) }
+            dt { "Leader" }
+            dd { @match leader { Some(leader) => { "node " (leader.store_id) } None => "unknown to this node" } }
+            dt { "Replicas" }
+            dd {
+                @for peer in &region.peers {
+                    @let address = state.cluster.address(peer.store_id).unwrap_or_default();
+                    a href=(format!("{}/regions/{}", state.pd.connections.url(&address), region.id)) { "node " (peer.store_id) } " "
+                }
+            }
+        }
+    }
+}
+
+fn replica(found: &RegionState) -> Html {
+    html! {
+        h2 { "The replica on this node" }
+        dl {
+            dt { "Applied" } dd { (found.applied_index) " of " (found.committed_index) " committed entries" }
+            dt { "Log" } dd { (found.last_index.saturating_sub(found.truncated_index)) " entries, " (size(found.log_bytes)) }
+            @if found.size_bytes > 0 {
+                dt { "Data on disk" } dd { (size(found.size_bytes)) }
+            }
+            dt { "Term" } dd { (found.term) }
+        }
+    }
+}
+
+/// Renders the latency of the sampled calls, grouped by method.
+fn calls(samples: &[CallSample]) -> Html {
+    let mut by_call: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
+    for sample in samples {
+        let took = sample.took.as_micros() as u64;
+        by_call.entry(sample.call).or_default().push(took);
+    }
+    html! {
+        @if by_call.is_empty() {
+            p.quiet { "No recent requests on this node; see the leader's page." }
+        } @else {
+            p { (samples.len()) " sampled requests (1 in 64, and all slow ones)" }
+            dl {
+                @for (call, took) in by_call {
+                    dt { (call.replace('_', " ")) }
+                    dd { (ms(median(&took))) " median, " (ms(took.iter().copied().max().unwrap_or(0))) " maximum" }
+                }
+            }
+        }
+    }
+}
+
+fn median(all: &[u64]) -> u64 {
+    let mut all = all.to_vec();
+    all.sort_unstable();
+    all.get(all.len() / 2).copied().unwrap_or(0)
+}
+
+fn stages(samples: &[WriteSample]) -> Html {
+    html! {
+        @match samples.last() {
+            None => p.quiet { "No recent writes were sampled on this node; see the leader's page." },
+            Some(last) => {
+                p { (samples.len()) " sampled writes (1 in 64, and all slow ones): " (ms(median(&samples.iter().map(WriteSample::total_us).collect::<Vec<_>>()))) " median, " (ms(samples.iter().map(WriteSample::total_us).max().unwrap_or(0))) " maximum." }
+                dl {
+                    @for (place, (name, _)) in last.stages.iter().enumerate() {
+                        dt { (name.replace('_', " ")) }
+                        dd { (ms(median(&samples.iter().map(|sample| sample.stages[place].1).collect::<Vec<_>>()))) }
+                    }
+                }
+            }
+        }
+    }
+}

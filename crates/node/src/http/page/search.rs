@@ -1,0 +1,147 @@
+//! `GET /find`: the search for a node, a region, a key or a prefix.
+
+use axum::extract::{Query, State as Extracted};
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Redirect, Response};
+use maud::html;
+use serde::Deserialize;
+use strata_access::find_keyspace;
+use strata_gateway::browser_link;
+use strata_keys::text::{from_hex, unescape};
+use strata_keys::{Mode, memcomparable};
+use strata_proto::pdpb::GetRegionRequest;
+use tonic::Request;
+
+use super::region::{invalid_id, look_up};
+use super::{frame, note, response};
+use crate::http::{HttpState, Shared};
+
+/// Maximum length of a search term. Keys may be up to 8 KiB.
+const WORD_BYTES_MAX: usize = 32 << 10;
+
+/// The query parameters of a search.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(in crate::http) struct Search {
+    /// The text from the search field at the top of the status page. If it is present, the other
+    /// query parameters are ignored.
+    q: Option<String>,
+    by: String,
+    word: String,
+    /// The kind of the key to search for: transactional if this is `txn`, and otherwise raw.
+    mode: String,
+    /// The keyspace of the key to search for, or empty for a key of API v1.
+    keyspace: String,
+}
+
+/// Serves `GET /find` by redirecting to the matching page.
+pub(in crate::http) async fn find(
+    Extracted(state): Shared,
+    Query(search): Query<Search>,
+) -> Response {
+    let word = search.q.clone().unwrap_or(search.word);
+    if word.len() > WORD_BYTES_MAX {
+        return note(
+            StatusCode::BAD_REQUEST,
+            "The key is too long.",
+            "The maximum key size is 8 KiB.",
+        );
+    }
+    if search.q.is_some() {
+        return find_anything(&state, &word);
+    }
+    let to = |id: u64| Redirect::to(&format!("/regions/{id}")).into_response();
+    let key = match search.by.as_str() {
+        "region" => return word.trim().parse().map_or_else(|_| invalid_id(), to),
+        "hex" => match from_hex(&word) {
+            Some(key) => key,
+            None => {
+                return note(
+                    StatusCode::BAD_REQUEST,
+                    "Invalid hexadecimal key.",
+                    "Enter two digits for each byte.",
+                );
+            }
+        },
+        _ => word.into_bytes(),
+    };
+    let mode = if search.mode == "txn" {
+        Mode::Txn
+    } else {
+        Mode::Raw
+    };
+    let key = match (search.keyspace.trim(), mode) {
+        ("", Mode::Raw) => key,
+        ("", Mode::Txn) => memcomparable::encode(&key),
+        (name, _) => match find_keyspace(&state.cluster.access(), name) {
+            Some(keyspace) => memcomparable::encode(&mode.key(keyspace.id, &key)),
+            None => {
+                return note(
+                    StatusCode::NOT_FOUND,
+                    "Keyspace not found.",
+                    "See `strata keyspace list`.",
+                );
+            }
+        },
+    };
+    if let Some(found) = state.store.local_regions().covering(&key) {
+        return to(found.region.id);
+    }
+    let request = GetRegionRequest {
+        region_key: key.into(),
+        ..Default::default()
+    };
+    let lookup = state
+        .pd
+        .get_region(Request::new(request), state.scheduler_time());
+    match look_up(lookup).await {
+        Ok((region, _)) => to(region.id),
+        Err(page) => *page,
+    }
+}
+
+/// Serves a search from the field at the top of the status page. Redirects to a node's or a
+/// region's page if `text` names one, and otherwise treats `text` as a key or a prefix.
+fn find_anything(state: &HttpState, text: &str) -> Response {
+    let id_after = |word| text.strip_prefix(word)?.trim().parse::<u64>().ok();
+    let (known, _) = state.overview.state();
+    let at_address = known.nodes.iter().find(|(_, node)| node.address == text);
+    if let Some(id) = id_after("node ").or(at_address.map(|(id, _)| *id)) {
+        return Redirect::to(&format!("/nodes/{id}")).into_response();
+    }
+    if let Some(id) = id_after("region ") {
+        return Redirect::to(&format!("/regions/{id}")).into_response();
+    }
+    let has_browser = state
+        .cluster
+        .decisions()
+        .http_api
+        .is_some_and(|switch| switch.enabled);
+    // A proxy may block the key browser. An empty search therefore always leads to the form below.
+    if has_browser && !text.is_empty() {
+        // The user may have copied the search text from a page, which shows keys with the escapes
+        // `\xNN` for a byte and `\\` for a backslash. Decode those escapes. If the text has an
+        // invalid one, search for the text exactly as it was typed.
+        let prefix = unescape(text.as_bytes(), b"").unwrap_or(text.into());
+        return Redirect::to(&browser_link(&[("prefix", &prefix)])).into_response();
+    }
+    let title = "Find a key's region";
+    let content = html! {
+        h1 { (title) }
+        @if !has_browser { p { "To see values too, run " code { "strata cluster set http-api on" } "." } }
+        form action="/find" {
+            select name="by" aria-label="Search by" {
+                option value="key" { "key" }
+                option value="hex" { "key in hex" }
+            }
+            input name="word" value=(text) aria-label="Key" required;
+            select name="mode" aria-label="Kind of key" {
+                option value="txn" { "transactional" }
+                option value="raw" { "raw" }
+            }
+            input name="keyspace" placeholder="keyspace, if any" aria-label="Keyspace";
+            button { "Find its region" }
+        }
+    };
+    response(StatusCode::OK, frame(title, content))
+}

@@ -1,0 +1,217 @@
+//! Constructs the gRPC services of a node's port, and serves them.
+
+use std::sync::Arc;
+
+use axum::Router;
+use futures::future::BoxFuture;
+use strata_control::Control;
+use strata_txn::TxnService;
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+
+use crate::config::Config;
+use crate::config::sizing::Budgets;
+use crate::host::NodeHost;
+use crate::network::Network;
+use crate::pd::{EtcdService, KeyspaceService, PdService};
+use crate::rpc::api_hook::ApiHook;
+use crate::rpc::forwarding;
+use crate::rpc::handlers::Handlers;
+use crate::rpc::listener::PortServer;
+use crate::rpc::request_memory::RequestMemory;
+use crate::rpc::response_memory::ResponseMemory;
+use crate::rpc::routing::{Pools, PortServices};
+use crate::rpc::slots::Slots;
+use crate::scrub::Scrubber;
+use crate::security::Access;
+use crate::services::clerk::ClerkService;
+use crate::services::health::HealthService;
+use crate::services::stores::TransportService;
+use crate::services::tools::ToolService;
+use crate::tikv::TikvService;
+use crate::transport::{ExchangeServer, HandshakeAcceptor, SnapshotServer};
+
+/// The running parts of a node, which its services call.
+pub struct Backend {
+    /// The node's settings.
+    pub config: Config,
+    /// The connections to other nodes.
+    pub network: Network,
+    /// The store and its disk.
+    pub host: Arc<NodeHost>,
+    /// The control plane.
+    pub control: Arc<Control>,
+    /// The transaction layer.
+    pub txn: Arc<TxnService>,
+    /// The verification of the engines' files.
+    pub scrubber: Arc<Scrubber>,
+    /// The limit on incoming connections.
+    pub slots: Arc<Slots>,
+    /// Becomes true when the node stops.
+    pub stopping: watch::Receiver<bool>,
+}
+
+/// The services of a port that is not served yet. The node adds its own handlers and pages.
+pub struct Port<'a> {
+    /// The handlers of all calls that `server` implements.
+    pub handlers: Handlers,
+    /// PD's service, which pages also call.
+    pub pd: PdService,
+    /// The service of the command line, which pages also call.
+    pub tools: ToolService,
+    backend: &'a Backend,
+    pools: Arc<Pools>,
+    memory: Arc<RequestMemory>,
+    exchange: ExchangeServer,
+}
+
+impl Backend {
+    /// Builds the services of the node's port.
+    pub fn port(&self) -> Port<'_> {
+        let (store, network) = (&self.host.store, &self.network);
+        let limit = self.config.server.max_message_size.bytes();
+        let (control, cluster) = (&self.control, self.control.cluster());
+        let (connections, metrics) = (&network.connections, &network.metrics);
+        let waits = metrics.request_memory_waits.clone();
+        let memory = Arc::new(RequestMemory::new(&self.config, waits));
+        let tikv = TikvService {
+            store: store.clone(),
+            store_id: cluster.store_id,
+            cluster: cluster.clone(),
+            config: self.config.server.clone(),
+            max_key_bytes: self.config.store.max_key_size.bytes(),
+            metrics: metrics.clone(),
+            control: control.clone(),
+            txn: self.txn.clone(),
+            memory: memory.clone(),
+            responses: ResponseMemory::new(
+                Budgets::of(&self.config).responses,
+                metrics.response_memory_waits.clone(),
+            ),
+            stopping: self.stopping.clone(),
+        };
+        let clerk = ClerkService {
+            cluster: cluster.clone(),
+            store: store.clone(),
+            store_id: cluster.store_id,
+            metrics: metrics.clone(),
+        };
+        let pd = PdService {
+            control: control.clone(),
+            connections: connections.clone(),
+            stopping: self.stopping.clone(),
+            unserved: metrics.requests_unserved.clone(),
+            logger: network.logger.clone(),
+        };
+        let etcd = EtcdService { pd: pd.clone() };
+        let keyspaces = KeyspaceService {
+            control: control.clone(),
+        };
+        let tools = ToolService {
+            connections: connections.clone(),
+            store: store.clone(),
+            tikv: tikv.clone(),
+            watchers: self.host.watchers.clone(),
+            scrubber: self.scrubber.clone(),
+            stopping: self.stopping.clone(),
+            control: control.clone(),
+        };
+        let acceptor = HandshakeAcceptor {
+            cluster: cluster.clone(),
+            transport: network.raft.clone(),
+            logger: network.logger.clone(),
+            refusals: Arc::default(),
+        };
+        let handshake_time = self.config.transport.handshake_time;
+        let exchange = ExchangeServer {
+            acceptor: acceptor.clone(),
+            store: store.clone(),
+            control: control.clone(),
+            metrics: metrics.clone(),
+            logger: network.logger.clone(),
+            handshake_time,
+            frame_bytes_max: limit,
+            stopping: self.stopping.clone(),
+        };
+        let transport = TransportService {
+            snapshots: SnapshotServer {
+                acceptor,
+                snapshots: network.snapshots.clone(),
+                handshake_time,
+            },
+            control: control.clone(),
+        };
+        let health = HealthService {
+            control: control.clone(),
+            stopping: self.stopping.clone(),
+        };
+        let pools = Pools::start();
+        let mut handlers = Handlers::new(&self.config);
+        Arc::new(tikv).register(&mut handlers, pools.calls.offload().clone());
+        Arc::new(pd.clone()).register(&mut handlers);
+        Arc::new(keyspaces).register(&mut handlers);
+        Arc::new(etcd).register(&mut handlers);
+        Arc::new(health).register(&mut handlers);
+        Arc::new(transport).register(&mut handlers);
+        Arc::new(tools.clone()).register(&mut handlers);
+        Arc::new(clerk).register(&mut handlers);
+        Port {
+            handlers,
+            pd,
+            tools,
+            backend: self,
+            pools,
+            memory,
+            exchange,
+        }
+    }
+}
+
+impl Port<'_> {
+    /// Serves calls, `pages` and the HTTP API until the node stops.
+    ///
+    /// # Panics
+    /// If a row of the table of RPCs has no handler.
+    pub fn serve(
+        mut self,
+        listener: TcpListener,
+        pages: Router,
+        api: ApiHook,
+    ) -> BoxFuture<'static, ()> {
+        let Backend {
+            config, network, ..
+        } = self.backend;
+        forwarding::register_remaining(&self.backend.control, &mut self.handlers);
+        for rpc in strata_proto::rpc::ALL {
+            assert!(
+                self.handlers.get(rpc.path).is_some(),
+                "{} has no handler",
+                rpc.path
+            );
+        }
+        let server = PortServer {
+            services: PortServices {
+                handlers: Arc::new(self.handlers),
+                pools: self.pools,
+                memory: self.memory,
+                router: pages,
+                api: Some(api),
+                forwarded_hosts: Some(network.connections.clone()),
+                exchange: Some(self.exchange),
+                access: Access::All,
+                has_certificate: false,
+                caller: None,
+                slot: None,
+            },
+            slots: self.backend.slots.clone(),
+            callers: Some(network.callers.clone()),
+            security: network.connections.connector.security.clone(),
+            server: config.server.clone(),
+            transport: config.transport.clone(),
+            metrics: network.metrics.clone(),
+            logger: network.logger.clone(),
+            stopping: self.backend.stopping.clone(),
+        };
+        Box::pin(server.run(listener))
+    }
+}
