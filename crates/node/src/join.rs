@@ -27,8 +27,8 @@ use tonic::{Code, Response, Status};
 use super::open::random_number;
 use strata_server::PROBE_CONNECTED;
 use strata_server::TIKV_VERSION;
-use strata_server::config::options::{DEFAULT_CLUSTER_TOKEN, NodeError, NodeOptions};
 use strata_server::{Connector, root_cause};
+use strata_server::{DEFAULT_CLUSTER_TOKEN, NodeError, NodeOptions};
 
 /// Pause after a connection could not be accepted.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(200);
@@ -171,9 +171,9 @@ impl GrpcDialer {
             let channel = channel.ok_or(CallError::Invalid("invalid address".to_owned()))?;
             let response = send(StoreTransportClient::new(channel)).await;
             let response = response.map_err(|status| match status.code() {
-                Code::Unimplemented => CallError::Invalid(
-                    "it runs an older version: upgrade all nodes first".to_owned(),
-                ),
+                Code::Unimplemented => {
+                    CallError::Invalid("it is not a node of StrataKV 0.8.0 or later".to_owned())
+                }
                 Code::InvalidArgument | Code::Unauthenticated | Code::PermissionDenied => {
                     CallError::Invalid(status.message().to_owned())
                 }

@@ -79,7 +79,8 @@ impl Cluster {
     /// in an accepted handshake, so such a store cannot know which clients to allow.
     pub fn is_rejected(&self) -> bool {
         let own = self.admission.lock();
-        !own.is_admitted && (own.is_emptied || own.is_refused && !own.is_accepted)
+        !(self.ident.admitted || own.is_admitted)
+            && (own.is_emptied || own.is_refused && !own.is_accepted)
     }
 
     fn admit(&self) -> Result<(), String> {
@@ -100,14 +101,19 @@ impl Cluster {
     /// Returns what this store still needs for its admission, if anything.
     pub(crate) fn awaited(&self) -> Option<String> {
         let own = self.admission.lock();
-        (!own.is_admitted).then(|| match Vec::from_iter(&own.awaited) {
-            missing if missing.is_empty() => {
-                "waiting for another node of this version, before upgrading the data directory"
-                    .to_owned()
-            }
-            missing => {
-                format!("waiting for stores {missing:?} to record this store's data directory")
-            }
+        let (is_admitted, missing) = (own.is_admitted, Vec::from_iter(own.awaited.clone()));
+        drop(own);
+        if !missing.is_empty() {
+            return Some(format!(
+                "waiting for stores {missing:?} to record this store's data directory"
+            ));
+        }
+        (!is_admitted && !self.is_removed()).then(|| {
+            format!(
+                "waiting for another node of this version, before upgrading the data directory: start one \
+                 of stores {:?}",
+                self.others()
+            )
         })
     }
 

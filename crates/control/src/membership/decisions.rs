@@ -144,6 +144,9 @@ impl Cluster {
             "cluster decisions regressed: {known:?} -> {next:?}"
         );
         if known.level < FLOOR_LEVEL && next.level >= FLOOR_LEVEL {
+            if let Some(refusal) = self.older_member.get() {
+                return Err(refusal.clone());
+            }
             self.records.upgrade_format()?;
         }
         let record = ClusterDecisions {

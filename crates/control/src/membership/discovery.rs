@@ -9,8 +9,8 @@
 //! response identifies its sender, and lists the members to which that sender is connected. Stores
 //! therefore find each other if their command lines and working addresses form a connected graph.
 //!
-//! A query is a `Join` call for a restart, which earlier versions accept as an announcement. Both
-//! sides treat what they learn as hints, which a handshake must confirm (`addresses`).
+//! A query is a `Join` call for a restart. Both sides treat what they learn as hints, which a
+//! handshake must confirm (`addresses`).
 
 use std::time::Duration;
 

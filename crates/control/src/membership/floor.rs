@@ -5,8 +5,8 @@
 //! at once, it could neither serve nor return to its old binary.
 //!
 //! Such a store therefore takes no part in Raft, and its directory stays as the old binary expects it,
-//! until a handshake with another member has succeeded. A store without other members need not wait. If
-//! it meets a member of an older release first, it stops.
+//! until a handshake with another member has succeeded. A store need not wait for members that are lost
+//! or have never started. If it meets a member of an older release first, it stops.
 //!
 //! A new directory has level 0, so it takes the same way.
 
@@ -14,7 +14,7 @@ use strata_proto::stratapb::ClusterDecisions;
 use strata_raftstore::FLOOR_LEVEL;
 
 use super::Cluster;
-use super::verdict::HandshakePeer;
+use super::verdict::{HandshakePeer, check_incarnation};
 
 impl Cluster {
     pub(super) fn has_reached_floor(&self) -> bool {
@@ -35,7 +35,14 @@ impl Cluster {
     /// Stops this store if the member that has responded to its handshake runs an older release. Once the
     /// directory is upgraded, there is no way back, so that member is only refused.
     pub(super) fn check_release(&self, peer: &HandshakePeer) {
-        if peer.level < FLOOR_LEVEL && !self.has_reached_floor() {
+        // This store may have missed the peer's removal, or the loss of its data.
+        let is_member = !(peer.decisions.iter()).any(|known| known.left_out.contains(&peer.id))
+            && check_incarnation(self.decisions.listed_incarnation(peer.id), peer).is_ok();
+        if peer.level >= FLOOR_LEVEL || !is_member {
+            return;
+        }
+        let _writing = self.writing.lock();
+        if !self.has_reached_floor() {
             self.older_member.get_or_init(|| {
                 format!(
                     "store {} at {} runs a release before 0.8.0, so this version cannot join it: stop \

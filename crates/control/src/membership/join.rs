@@ -26,6 +26,7 @@ use strata_proto::stratapb::{
     ClusterDecisions, JoinRequest, JoinResponse, ReplaceStoreRequest, ReplaceStoreResponse,
     StoreIdent,
 };
+use strata_raftstore::FLOOR_LEVEL;
 use strata_storage::bootstrap::layout_of_ident;
 
 use super::Process;
@@ -234,6 +235,13 @@ fn accept(
         return Err(CallError::unavailable(
             "its store list does not include this store",
         ));
+    }
+    if own.is_none() && decisions.level < FLOOR_LEVEL {
+        return Err(CallError::Invalid(format!(
+            "its cluster has nodes of a release before 0.8.0: upgrade them first (docs/upgrade.md), or \
+             undo this attempt with `strata store forget {}`",
+            ident.store_id
+        )));
     }
     Ok(Joined { ident, decisions })
 }

@@ -153,7 +153,7 @@ impl Cluster {
             records,
         };
         cluster.follow_decisions(&cluster.decisions());
-        if cluster.others().is_empty() {
+        if cluster.active_others().is_empty() {
             cluster.reach_floor()?;
         }
         cluster.begin_admission()?;

@@ -87,6 +87,11 @@ impl Reporter<'_> {
         // Send no reports before admission, because this may be a wiped node that is using an
         // existing store's ID.
         if !cluster.is_admitted() {
+            // A member that waits for its upgrade may have missed a change of all other members. It
+            // accepts the new ones only once it has gone without the scheduler for a while.
+            if cluster.ident.admitted && cluster.reverted().is_none() {
+                cluster.on_report(context.now(), false);
+            }
             return None;
         }
         // A store whose disk hangs cannot persist anything. Once it has no leaders left, it stops

@@ -330,7 +330,7 @@ impl ToolService {
                     "this version does not support the change",
                 ));
             }
-            // A leader of version 0.4.0 reads only `caller`, and enforces the first name.
+            // The leader chooses among several names, under its own policy.
             message.caller = caller.first_name().to_owned();
             message.caller_names = caller.common_names().cloned();
             change = message.change.clone();

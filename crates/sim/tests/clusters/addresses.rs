@@ -1,7 +1,9 @@
 //! Tests that stores find each other at new addresses, and that clones and strangers stay out.
 
+use strata_control::membership::{read_decisions, write_decisions};
 use strata_proto::metapb::NodeState;
 use strata_proto::stratapb::change_cluster_request::Change;
+use strata_raftstore::FLOOR_LEVEL;
 use strata_sim::{Addresses, Cluster, ClusterOptions, Crash, Workload};
 
 use crate::common::space::settled;
@@ -125,6 +127,16 @@ fn store_that_has_moved_gets_in_within_seconds() {
 
 #[test]
 fn store_returns_although_all_members_that_it_knows_were_replaced() {
+    returns_to_replaced_members(FLOOR_LEVEL);
+}
+
+#[test]
+fn store_is_upgraded_although_all_members_that_it_knows_were_replaced() {
+    returns_to_replaced_members(FLOOR_LEVEL - 1);
+}
+
+/// `level` is the cluster level in the data directory of the store that was away.
+fn returns_to_replaced_members(level: u64) {
     scenario(|cluster| {
         cluster.crash_store(3, Crash::Kill);
         join(cluster);
@@ -137,6 +149,10 @@ fn store_returns_although_all_members_that_it_knows_were_replaced() {
             cluster.run_for(5 * SECOND);
             cluster.crash_store(old, Crash::Kill);
         }
+        let engines = &cluster.store(3).engines;
+        let mut known = read_decisions(&engines.kv, u64::MAX).unwrap();
+        (known.level, known.in_use) = (level, level);
+        write_decisions(engines, &known).unwrap();
         cluster.start_store(3);
         assert_eq!(cluster.control_of(3).unwrap().cluster().others(), [1, 2]);
         wait(cluster, |cluster| are_connected(cluster, &[3, 4, 5, 6]));

@@ -44,9 +44,34 @@ fn old_directory_without_other_members_is_upgraded_at_once() {
 }
 
 #[test]
+fn old_directory_does_not_wait_for_an_interrupted_join() {
+    let engines = old_directory(1, 5);
+    let known = ClusterDecisions {
+        stores: listed(1, 0, &[FIRST[0], (4, 40, NodeState::Preparing)]).stores,
+        ..decided(5, &[2, 3])
+    };
+    write_decisions(&engines, &known).unwrap();
+    assert!(start(&engines).is_admitted());
+}
+
+#[test]
+fn older_node_that_was_removed_does_not_stop_a_store() {
+    let one = start(&old_directory(1, 5));
+    let reply = StoreReply {
+        store_id: 2,
+        level: 5,
+        decisions: Some(decided(5, &[2])),
+        ..StoreReply::default()
+    };
+    one.open_link(2, "2:1", &reply, &[]).unwrap_err();
+    assert!(one.await_older_member().now_or_never().is_none());
+}
+
+#[test]
 fn store_that_meets_an_older_member_first_stops_without_a_write() {
     for level in [0, 5, FLOOR_LEVEL - 1] {
         let engines = old_directory(1, level);
+        records::write_incarnation(&engines, 3, 30).unwrap();
         engines.kv.fail_next(Fault::Write);
         engines.raft.fail_next(Fault::Write);
         let one = start(&engines);
@@ -64,6 +89,8 @@ fn store_that_meets_an_older_member_first_stops_without_a_write() {
         one.save_runs(true).unwrap();
         let refusal = one.await_older_member().now_or_never().unwrap();
         assert!(refusal.starts_with("store 2 at 2:1 runs a release before 0.8.0"));
+        // The refusal has promised a way back, so a later handshake must not take it away.
+        connect(&one, &start(&old_directory(3, level))).unwrap_err();
         assert!(!one.is_admitted());
         // Both faults are still pending, so nothing was written.
         engines.write(&WriteBatch::new()).unwrap_err();
