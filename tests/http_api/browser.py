@@ -21,6 +21,14 @@ def test_folders_are_skipped_and_pages_omit_no_key(api: Client) -> None:
     equal(browse(api, prefix=f"{api.prefix}bi").entries(), ["big/", "big0"])
 
 
+def test_each_large_folder_costs_one_of_twenty_reads(api: Client) -> None:
+    folders = [f"{number:02}/" for number in range(23)]
+    for folder in folders:
+        api.txn(put=[put(f"{api.prefix}{folder}{number}", 1) for number in range(150)])
+    first = browse(api, prefix=api.prefix)
+    equal((first.entries(), first.follow("Next page").entries()), (folders[:20], folders[20:]))
+
+
 def test_key_shows_its_value_expiry_holder_and_changes(api: Client) -> None:
     api.put(f"{api.prefix}json", b'{"b":1,"a":2}')
     api.put(f"{api.prefix}json", b'{"b":1,"a":3}')
@@ -47,7 +55,7 @@ def test_binary_keys_and_values_with_many_quotes_are_shown(api: Client) -> None:
             api.expect(204, "PUT", f"{route}/?key={key}", value)
             page = browse(api, prefix=folder).follow(r"\xfe" * 80)
             assert shown in page.texts("pre")[0], page.text[:500]
-    equal(len(browse(api, prefix=api.prefix, history="true").texts("time")), len(cases))
+    equal(len(browse(api, prefix=api.prefix, history="true").texts("pre")), len(cases))
 
 
 def test_deletion_among_other_writes_is_found_and_undone(api: Client) -> None:

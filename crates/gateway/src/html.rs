@@ -64,6 +64,7 @@ pub fn prose(text: &str) -> Html {
 /// Renders a time as a short label, with the full date as its tooltip.
 pub fn when(at_ms: u64) -> Html {
     // The time may come from a URL or from another node, and so be out of range.
-    let at = jiff::Timestamp::from_millisecond(at_ms as i64).unwrap_or(jiff::Timestamp::MAX);
+    let at = jiff::Timestamp::from_millisecond(at_ms.try_into().unwrap_or(i64::MAX))
+        .unwrap_or(jiff::Timestamp::MAX);
     html! { time title=(at.strftime("%a, %d %b %Y %T GMT")) { (at.strftime("%d %b %T UTC")) } }
 }

@@ -189,6 +189,13 @@ async fn every_page_obeys_the_host_check_and_the_limits_of_the_api() {
         let (status, page) = browse(gateway.clone(), target, "other.example").await;
         assert!(status == 403 && page.contains("unknown host"), "{page}");
 
+        let unsent = gateway
+            .clone()
+            .serve(None, request("GET", target, ()).unwrap())
+            .await;
+        assert!(gateway.memory_used() > 0);
+        drop(unsent);
+
         let mut held = gateway.budget.reservation();
         held.resize(1 << 20).unwrap();
         let (status, page) = browse(gateway.clone(), target, "localhost").await;

@@ -8,7 +8,7 @@
 
 use std::path::Path;
 
-use strata_server::config::options::NodeError;
+use strata_server::NodeError;
 
 const MARKER: &str = "SUPERSEDED";
 

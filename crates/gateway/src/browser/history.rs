@@ -1,11 +1,13 @@
 //! The commits that have changed a key or a prefix, each with the command that undoes it.
 
+use std::time::Duration;
+
 use maud::{Html, html};
 use strata_keys::text::{abbreviated, printable};
 
 use super::folder::folder_of;
 use super::place::Place;
-use super::value;
+use super::{value, within};
 use crate::html::prose;
 use crate::problem::Result;
 use crate::route::Call;
@@ -13,9 +15,16 @@ use crate::route::history::{Commit, History, read};
 
 /// Maximum number of commits on a page.
 const COMMITS_MAX: usize = 20;
+/// How long a history may take. It ends before its page, which can then show the rest.
+const HISTORY_TIME: Duration = Duration::from_secs(25);
+
+async fn read_page(call: &Call<'_>) -> Result<History> {
+    let advice = "choose a smaller folder, or run `strata txn history`";
+    within(HISTORY_TIME, advice, read(call, COMMITS_MAX)).await
+}
 
 pub(super) async fn of_key(call: &Call<'_>, place: &Place, host: &str) -> Result<Html> {
-    let history = read(call, COMMITS_MAX).await?;
+    let history = read_page(call).await?;
     let text = |commit: &Commit| Some(value::text(&commit.value.as_ref()?.0));
     Ok(list(host, &history, place, |index, commit| {
         let older = history.items.get(index + 1).and_then(text);
@@ -34,7 +43,7 @@ pub(super) async fn of_key(call: &Call<'_>, place: &Place, host: &str) -> Result
 
 pub(super) async fn of_prefix(call: &Call<'_>, place: &Place, host: &str) -> Result<Html> {
     let prefix = place.prefix.0.as_slice();
-    let history = read(call, COMMITS_MAX).await?;
+    let history = read_page(call).await?;
     let changes = |_, commit: &Commit| {
         let (key, deletions) = (&commit.key.0, commit.entry.deletions);
         html! {
@@ -86,7 +95,7 @@ fn list(
                                 path => { "all keys that start with " code { (printable(path)) } "." },
                             }
                             // Without this flag, the command would go to a cluster on the user's own machine.
-                            pre.command { (undo) " --endpoints=" (shlex::try_quote(host).unwrap_or_default()) }
+                            pre.command { (undo.0) " --endpoints=" (shlex::try_quote(host).unwrap_or_default()) }
                         }
                     }
                 }

@@ -8,7 +8,7 @@ use super::place::{Place, query};
 use super::{history, value};
 use crate::html::prose;
 use crate::problem::{Code, Result};
-use crate::route::{Call, absent, kv, lock, read};
+use crate::route::{Call, kv, lock, read};
 
 /// What a page shows of a value.
 struct Shown {
@@ -37,16 +37,14 @@ async fn read_raw(call: &Call<'_>, place: &Place) -> Result<Shown> {
     Ok(shown)
 }
 
-async fn read_transactional(call: &Call<'_>) -> Result<Shown> {
-    let (value, _) = read::value(call).await?.0.ok_or_else(absent)?;
-    Ok(Shown::of(value))
-}
-
 pub(super) async fn show(call: &Call<'_>, place: &Place, host: &str) -> Result<Html> {
     let is_raw = place.kind == "raw";
     let (route, found) = match is_raw {
         true => ("kv/", read_raw(call, place).await),
-        false => ("txn/", read_transactional(call).await),
+        false => (
+            "txn/",
+            read::value(call, |value, _| Ok(Shown::of(value))).await?.0,
+        ),
     };
     let found = match found {
         Err(problem) if problem.code == Code::NotFound => Err(call.explain(route, problem).await),
@@ -77,6 +75,9 @@ pub(super) async fn show(call: &Call<'_>, place: &Place, host: &str) -> Result<H
     if is_raw {
         return Ok(facts);
     }
+    // The rendered value stays in memory during the further reads.
+    let (facts, mut reservation) = (facts.into_string(), call.gateway.budget.reservation());
+    reservation.resize(facts.len())?;
     // This read fails if the key is not an application's lock. The page then shows no holder.
     let holder = match place.at.is_empty() {
         true => lock::find_holder(call).await.ok().flatten(),
@@ -84,7 +85,7 @@ pub(super) async fn show(call: &Call<'_>, place: &Place, host: &str) -> Result<H
     };
     let versions = history::of_key(call, place, host).await;
     Ok(html! {
-        (facts)
+        (Html::from_already_escaped(facts))
         @if let Some(holder) = holder {
             p { "This is a lock, which " b { bdi { (holder.owner) } } " holds for another " (holder.time_left.as_secs()) " s." }
         }

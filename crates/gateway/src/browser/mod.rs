@@ -27,7 +27,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::html::{document, prose, response};
-use crate::problem::{Code, Result};
+use crate::problem::{Code, Problem, Result};
 use crate::route::Call;
 use crate::slot::Slot;
 use crate::{Gateway, Response, guards};
@@ -39,8 +39,6 @@ pub use place::link;
 pub(crate) const STYLE_PATH: &str = "/api/browse.css";
 /// How long a page may take, with all its reads.
 const PAGE_TIME: Duration = Duration::from_secs(30);
-/// The memory that a page reserves for the parts that it has rendered, while it reads the others.
-const PARTS_BYTES: usize = 512 << 10;
 
 pub(crate) async fn page(gateway: &Arc<Gateway>, user: Option<String>, head: Parts) -> Response {
     let parsed = axum::extract::Query::<Place>::try_from_uri(&head.uri);
@@ -49,17 +47,25 @@ pub(crate) async fn page(gateway: &Arc<Gateway>, user: Option<String>, head: Par
         Err(error) => Err(Code::Invalid.because(error.to_string())),
     };
     let place = parsed.unwrap_or_default();
-    let whole = |content| {
-        let body = html! { main.browser { (place.form()) (place.heading()) (content) } };
-        document("Keys", STYLE_PATH, html! {}, body)
+    let problem_text =
+        |problem: &Problem| html! { p.problem role="alert" { (prose(&problem.detail)) } };
+    let (status, content) = match content {
+        Ok(content) => (StatusCode::OK, content),
+        Err(problem) => (problem.status(), problem_text(&problem)),
+    };
+    let whole = |body| {
+        document(
+            "Keys",
+            STYLE_PATH,
+            html! {},
+            html! { main.browser { (body) } },
+        )
     };
     let mut buffer = gateway.budget.buffer();
-    match content.and_then(|content| buffer.push(whole(content).as_bytes())) {
-        Ok(()) => response(StatusCode::OK, buffer.freeze()),
-        Err(problem) => response(
-            problem.status(),
-            whole(html! { p.problem role="alert" { (prose(&problem.detail)) } }),
-        ),
+    match buffer.push(whole(html! { (place.form()) (place.heading()) (content) }).as_bytes()) {
+        Ok(()) => response(status, buffer.freeze()),
+        // Only a message is small enough to be sent without the budget.
+        Err(exhausted) => response(exhausted.status(), whole(problem_text(&exhausted))),
     }
 }
 
@@ -80,8 +86,6 @@ async fn content(
         headers: HeaderMap::new(),
         body: Bytes::new(),
     };
-    let mut parts = gateway.budget.reservation();
-    parts.resize(PARTS_BYTES)?;
     let host = guards::authority(head)
         .map(|host| host.to_string())
         .unwrap_or_default();
@@ -99,9 +103,33 @@ async fn content(
         }
     };
     let read = HTTP_CLIENT.scope(head.extensions.get().copied(), read);
-    timeout(PAGE_TIME, read).await.map_err(|_| {
-        Code::Unavailable.because(format!(
-            "the page was not read within {PAGE_TIME:?}: try again, or run `strata why`"
-        ))
-    })?
+    within(PAGE_TIME, "try again, or run `strata why`", read).await
+}
+
+/// Ends a read after `time`, with a problem that gives this advice.
+async fn within<T>(
+    time: Duration,
+    advice: &str,
+    read: impl Future<Output = Result<T>>,
+) -> Result<T> {
+    let late =
+        |_| Code::Unavailable.because(format!("this was not read within {time:?}: {advice}"));
+    timeout(time, read).await.map_err(late)?
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn read_that_never_ends_is_unavailable_at_its_deadline() {
+        let began = tokio::time::Instant::now();
+        let problem = within::<()>(PAGE_TIME, "wait", std::future::pending())
+            .await
+            .unwrap_err();
+        assert_eq!(
+            (problem.code, began.elapsed()),
+            (Code::Unavailable, PAGE_TIME)
+        );
+    }
 }

@@ -1,7 +1,9 @@
 //! The versions of a key, and the commits that have changed a prefix.
 
+use std::fmt;
 use std::time::Duration;
 
+use bytes::Bytes;
 use serde::Serialize;
 use strata_client::Timestamp;
 use strata_client::txn::past::{date, undo_command};
@@ -37,8 +39,26 @@ pub(crate) struct Entry {
     pub(crate) date: String,
     /// The version just before this commit, or `None` if that time can no longer be read.
     pub(crate) before: Option<Text<Version>>,
-    pub(crate) undo: Option<String>,
+    pub(crate) undo: Option<Text<Undo>>,
     pub(crate) deletions: u64,
+}
+
+/// The command that undoes a commit. It repeats the key, which may be long, so it is formatted only
+/// when it is written.
+pub(crate) struct Undo {
+    keyspace: Option<String>,
+    keys: Bytes,
+    before: Timestamp,
+}
+
+impl fmt::Display for Undo {
+    fn fmt(&self, output: &mut fmt::Formatter) -> fmt::Result {
+        output.write_str(&undo_command(
+            self.keyspace.as_deref(),
+            &self.keys,
+            self.before.version(),
+        ))
+    }
 }
 
 #[derive(Serialize)]
@@ -99,7 +119,13 @@ pub(crate) async fn read(call: &Call<'_>, limit: usize) -> Result<History> {
             version: Text(history.version(ts)),
             date: date(ts.physical),
             before: before.map(|before| Text(history.version(before))),
-            undo: before.map(|before| undo_command(keyspace.as_deref(), &keys, before.version())),
+            undo: before.map(|before| {
+                Text(Undo {
+                    keyspace: keyspace.clone(),
+                    keys: keys.clone(),
+                    before,
+                })
+            }),
             deletions,
         }
     };

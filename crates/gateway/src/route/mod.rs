@@ -223,7 +223,7 @@ fn parse_etag(tag: &str) -> Option<Version> {
     quoted.strip_circumfix('"', '"')?.parse().ok()
 }
 
-pub(crate) fn absent() -> Problem {
+fn absent() -> Problem {
     Code::NotFound.because("the key does not exist")
 }
 

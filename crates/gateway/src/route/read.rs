@@ -59,28 +59,27 @@ struct Found {
     snapshot: Version,
 }
 
-/// Returns the call's value with its version, if the key exists, and the version of the snapshot.
-pub(crate) async fn value(call: &Call<'_>) -> Result<(Option<(Bytes, Version)>, Version)> {
+/// Reads the call's key, and returns what `render` makes of its value and version, with the version of
+/// the snapshot. The value does not count against the budget, so it is rendered before any further wait.
+pub(crate) async fn value<T>(
+    call: &Call<'_>,
+    render: impl FnOnce(Bytes, Version) -> Result<T>,
+) -> Result<(Result<T>, Version)> {
     let mut reading = Reading::begin(call, &only(&call.key), None, None).await?;
     let keys = std::slice::from_ref(&call.key);
     let items = reading.snapshot.items(keys, usize::MAX);
     let found = call.gateway.gets.run(items).await??.pop().flatten();
-    let found = found.map(|item| (item.value, reading.history.version(item.committed)));
-    // The turn has ended, so the budget must cover the value until the snapshot is confirmed.
-    let mut reservation = call.gateway.budget.reservation();
-    reservation.resize(found.as_ref().map_or(0, |(value, _)| value.len()))?;
-    Ok((found, reading.confirm().await?))
+    let rendered = (found.ok_or_else(absent))
+        .and_then(|item| render(item.value, reading.history.version(item.committed)));
+    Ok((rendered, reading.confirm().await?))
 }
 
 async fn get_now(call: &Call<'_>) -> Result<Found> {
-    let (found, snapshot) = value(call).await?;
-    let response = found.ok_or_else(absent).and_then(|(value, version)| {
-        let response = match is_cached(call, version) {
-            true => StatusCode::NOT_MODIFIED.into_response(),
-            false => call.value(&value)?,
-        };
-        Ok((response, version))
-    });
+    let render = |value: Bytes, version| match is_cached(call, version) {
+        true => Ok((StatusCode::NOT_MODIFIED.into_response(), version)),
+        false => Ok((call.value(&value)?, version)),
+    };
+    let (response, snapshot) = value(call, render).await?;
     let (response, tag) = match response {
         Err(problem) if problem.code == Code::NotFound && is_in_loop(call) => {
             (problem.into_response(&call.gateway.budget), snapshot)

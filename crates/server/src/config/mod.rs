@@ -11,8 +11,8 @@
 
 pub mod file_limit;
 mod keys;
-pub mod machine;
-pub mod options;
+pub(crate) mod machine;
+pub(crate) mod options;
 pub mod settings;
 pub mod sizing;
 mod value;

@@ -67,21 +67,21 @@ impl Machine {
 #[derive(Clone, Copy, Debug)]
 pub struct Budgets {
     /// Budget for large client requests that are being read or executed.
-    pub requests: u64,
+    pub(crate) requests: u64,
     /// Budget for the buffered data of unary requests that are waiting for memory from the
     /// `requests` budget.
     pub(crate) waiting_requests: u64,
     /// How much a client may send on one HTTP/2 stream before the node reads it.
     pub(crate) stream_window: u64,
     /// Budget for large responses that their clients have not read yet.
-    pub responses: u64,
+    pub(crate) responses: u64,
     /// Budget for the cache of Raft entries, across all regions.
     pub(crate) entry_cache: u64,
     /// Budget for the bodies and responses of the HTTP API, which also sizes those of its watches.
     pub http_api: u64,
     /// Budget for the snapshots that a store with a full disk sends. Such a store takes few writes,
     /// so this is half of the memory that the block cache and the memtables leave.
-    pub snapshots: u64,
+    pub(crate) snapshots: u64,
 }
 
 impl Budgets {
