@@ -29,8 +29,7 @@ pub struct StoreOptions {
     pub election_ticks: usize,
     /// Maximum election timeout, in ticks.
     pub election_ticks_max: usize,
-    /// Whether idle regions sleep. Tests turn this
-    /// off to keep regions awake.
+    /// Whether idle regions sleep. Tests turn this off to keep regions awake.
     pub sleep: bool,
     /// How often each sleeping leader sends a heartbeat, measures its region and reports it.
     pub sweep_interval: Duration,

@@ -357,6 +357,7 @@ mod tests {
     fn large_batches_cannot_push_timestamps_far_ahead_of_the_clock() {
         let (mut oracle, count) = (TimestampOracle::new(TERM, 1, 0, Duration::ZERO), 200_000);
         oracle.reserved(DAY_MS);
+        oracle.recorded = Some(wall_offset(5000, Duration::ZERO));
         let mut round = TimestampRound {
             is_confirmed: true,
             recording: None,

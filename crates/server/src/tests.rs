@@ -9,6 +9,8 @@ use strata_control::Cluster;
 use strata_control::membership::Process;
 use strata_proto::metapb::Store;
 use strata_proto::stratapb::StoreIdent;
+use strata_raftstore::KNOWN_LEVEL;
+use strata_scheduler::set_level;
 use strata_storage::MemEngine;
 
 use crate::config::Config;
@@ -29,11 +31,13 @@ impl Connections {
             admitted: true,
             ..Default::default()
         };
+        let mut store = Store {
+            address: addresses[&store_id].clone(),
+            ..Default::default()
+        };
+        set_level(&mut store, KNOWN_LEVEL);
         let process = Process {
-            store: Store {
-                address: addresses[&store_id].clone(),
-                ..Default::default()
-            },
+            store,
             election_timeout: config.raft.election_timeout(),
             boot: 1,
         };

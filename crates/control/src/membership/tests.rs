@@ -172,6 +172,7 @@ fn only_the_first_incarnation_of_a_store_is_accepted_even_after_a_restart() {
 #[test]
 fn handshake_is_refused_if_the_incarnation_cannot_be_persisted() {
     let engines = directory(1, 10);
+    write_decisions(&engines, &decided(FLOOR_LEVEL, &[])).unwrap();
     let one = start(&engines);
     engines.kv.fail_next(Fault::Write);
     let reason = connect(&store(2), &one).unwrap_err().to_string();

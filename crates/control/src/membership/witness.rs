@@ -199,7 +199,8 @@ impl Cluster {
             let surplus = record.runs.len().saturating_sub(RUNS_KEPT);
             record.runs.drain(..surplus);
         }
-        if record == state.synced {
+        // A store that stops for an older member leaves its directory as it was (`floor`).
+        if record == state.synced || self.older_member.get().is_some() {
             return Ok(());
         }
         drop(state);

@@ -8,13 +8,14 @@
 use std::time::Duration;
 
 use prost::Message as _;
+use strata_control::membership::write_decisions;
 use strata_mutator::Mutator;
 use strata_proto::eraftpb::{Message, MessageType};
 use strata_proto::metapb::{Peer, Region};
 use strata_proto::raft_serverpb::{RaftMessage, RegionLocalState};
 use strata_proto::stratapb::{
-    RaftApplyState, SnapshotEnd, SnapshotFrame, SnapshotOffer, SnapshotReply, StoreHello,
-    snapshot_frame::Frame, snapshot_reply::Reply,
+    ClusterDecisions, RaftApplyState, SnapshotEnd, SnapshotFrame, SnapshotOffer, SnapshotReply,
+    StoreHello, snapshot_frame::Frame, snapshot_reply::Reply,
 };
 use strata_storage::snapshot::{Generated, Generator, SnapshotRef, to_raft};
 use strata_storage::{Cf, Durability, Engine, WriteBatch, write_apply_state, write_region_state};
@@ -187,6 +188,11 @@ async fn fuzz_snapshot_streams_to_a_node() {
     let addresses = BTreeMap::from([(1, address), (2, unreachable.clone()), (3, unreachable)]);
     let mut dir = new_dir(&[1, 2, 3], 1, 21);
     dir.ident.admitted = true;
+    let decisions = ClusterDecisions {
+        level: KNOWN_LEVEL,
+        ..ClusterDecisions::default()
+    };
+    write_decisions(&dir.engines, &decisions).unwrap();
     let layout = dir.layout.clone();
     let served = TestNode::start_store(1, listener, addresses, dir).await;
     let of_region = |id: u64| frames(&snapshot(layout.iter().find(|one| one.id == id).unwrap()));

@@ -276,6 +276,8 @@ fn start(spec: &ClusterSpec, id: u64, now: Now) -> anyhow::Result<Store> {
         log_gc_tick_interval: NEVER,
         report_interval: NEVER,
         sweep_interval: NEVER,
+        // This driver has no worker that could measure a region.
+        region_split_bytes: 0,
         ..StoreOptions::default()
     };
     let system: Arc<dyn SystemStateMachine> = Arc::new(NoSystem);

@@ -6,7 +6,6 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Instant;
 
 use anyhow::ensure;
 use strata_client::{Admin, CertificateFiles, Options, RawClient, Security};
@@ -19,7 +18,7 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::sync::oneshot;
 
 use crate::paths::HotPath;
-use crate::server::{Call, Caller, KEYS, Node, POLL, START_MAX, VALUE_BYTES, config, load};
+use crate::server::{Call, Caller, KEYS, Node, START_MAX, VALUE_BYTES, config, load};
 
 const NODE_USER: &str = "node";
 /// The year in which the certificates expire.
@@ -117,14 +116,8 @@ async fn enable_access(admin: &Admin, users: u64) -> anyhow::Result<()> {
         }));
     }
     changes.push(Change::Enable(true));
-    let until = Instant::now() + START_MAX;
     for change in changes {
-        // Retry, because a new cluster raises its cluster level in the background, and refuses
-        // access changes until the level is high enough.
-        while let Err(error) = admin.change_access(change.clone()).await {
-            ensure!(Instant::now() < until, "{change:?} failed: {error}");
-            tokio::time::sleep(POLL).await;
-        }
+        admin.change_access(change).await?;
     }
     Ok(())
 }

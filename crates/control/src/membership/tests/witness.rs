@@ -202,8 +202,8 @@ fn removed_store_presents_no_accusation_that_an_earlier_release_would_believe() 
 }
 
 #[test]
-fn reverted_store_accepts_its_removal_from_a_listed_address_or_an_earlier_release() {
-    for (address, is_accepted) in [("3:1", true), ("", true), ("elsewhere:1", false)] {
+fn reverted_store_accepts_its_removal_only_from_a_listed_address() {
+    for (address, is_accepted) in [("3:1", true), ("", false), ("elsewhere:1", false)] {
         let [one, two, three] = directories();
         let (witness, sender, old) = (start(&one), start(&three), copy(&two));
         work(&witness, &start(&two));
