@@ -185,7 +185,7 @@ impl<E: Engine> Peer<E> {
         if ready.snapshot.is_some() {
             self.begin_snapshot(context, ready);
         } else {
-            self.write_log(context, &mut ready);
+            self.add_to_log_batch(context, &mut ready);
             self.raft.advance_append_async(ready);
         }
         // If neither this Ready nor an earlier Ready is waiting for a sync, treat this Ready as
@@ -222,7 +222,7 @@ impl<E: Engine> Peer<E> {
 
     /// Adds the Ready's entries and hard state to the shard's log batch. Also queues the messages
     /// that may be sent only after the batch is synced.
-    fn write_log(&mut self, context: &mut StepContext<'_>, ready: &mut Ready) {
+    fn add_to_log_batch(&mut self, context: &mut StepContext<'_>, ready: &mut Ready) {
         let mut messages = std::mem::take(&mut ready.persisted_messages);
         if ready.has_write() {
             let bytes: usize = ready.entries.iter().map(|entry| entry.data.len()).sum();
