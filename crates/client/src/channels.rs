@@ -4,7 +4,7 @@
 //! connection never needs to be replaced. Multiple connections to one address are used round-robin.
 
 use crate::scheduler::first_line;
-use crate::{Connection, Error, Options, Result};
+use crate::{Connection, Error, Options, OwnNode, Result};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -39,6 +39,7 @@ pub(crate) struct Channels {
     per_address: usize,
     connect_timeout: Duration,
     security: Option<Arc<Security>>,
+    pub(crate) own_node: Option<OwnNode>,
 }
 
 impl Channels {
@@ -122,12 +123,18 @@ impl Channels {
 
     fn create(&self, address: &str) -> Result<Connection> {
         let (security, cluster_id) = (self.security.clone(), self.cluster_id.clone());
-        Connection::to_cluster(address, self.connect_timeout, security, cluster_id).map_err(
-            |error| Error::BadEndpoint {
-                endpoint: address.into(),
-                reason: error.to_string(),
-            },
+        let own_node = self.own_node.clone().filter(|node| node.address == address);
+        Connection::to_cluster(
+            address,
+            self.connect_timeout,
+            security,
+            own_node,
+            cluster_id,
         )
+        .map_err(|error| Error::BadEndpoint {
+            endpoint: address.into(),
+            reason: error.to_string(),
+        })
     }
 }
 

@@ -23,9 +23,11 @@
 
 mod body;
 mod identity;
+mod own_node;
 mod progress;
 
 pub use body::ResponseBody;
+pub use own_node::OwnNode;
 
 use bytes::Bytes;
 use h2::client::{ResponseFuture, SendRequest};
@@ -87,6 +89,8 @@ struct Shared {
     authority: Authority,
     connect_timeout: Duration,
     security: Option<Arc<Security>>,
+    /// If set, the address is that of the node inside which this client runs.
+    own_node: Option<OwnNode>,
     /// The only cluster that may receive calls, or 0 for any.
     cluster_id: Arc<AtomicU64>,
     state: Mutex<State>,
@@ -196,7 +200,7 @@ impl Connection {
         connect_timeout: Duration,
         security: Option<Arc<Security>>,
     ) -> Result<Self, InvalidUri> {
-        Self::to_cluster(address, connect_timeout, security, Arc::default())
+        Self::to_cluster(address, connect_timeout, security, None, Arc::default())
     }
 
     /// Like [`Connection::with_security`]. Once `cluster_id` is set, calls reach only that cluster.
@@ -204,6 +208,7 @@ impl Connection {
         address: &str,
         connect_timeout: Duration,
         security: Option<Arc<Security>>,
+        own_node: Option<OwnNode>,
         cluster_id: Arc<AtomicU64>,
     ) -> Result<Self, InvalidUri> {
         Ok(Self {
@@ -211,6 +216,7 @@ impl Connection {
                 authority: address.parse()?,
                 connect_timeout,
                 security,
+                own_node,
                 cluster_id,
                 state: Mutex::default(),
                 failure: Mutex::default(),
@@ -386,9 +392,11 @@ impl Shared {
     }
 
     async fn handshake(&self) -> io::Result<Open> {
-        let address = self.authority.as_str();
-        let socket = dial(address, self.connect_timeout, self.security.as_deref()).await?;
-        let socket = BufferedSocket::new(socket);
+        let (address, security) = (self.authority.as_str(), self.security.as_deref());
+        let socket = match &self.own_node {
+            Some(node) => node.connect().await?,
+            None => BufferedSocket::new(dial(address, self.connect_timeout, security).await?),
+        };
         let handshake = h2::client::Builder::new()
             .initial_window_size(STREAM_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW)

@@ -128,6 +128,8 @@ pub use admin::Admin;
 pub use bytes::Bytes;
 pub use cache::Route;
 pub use channels::normalize as normalize_endpoint;
+#[doc(hidden)]
+pub use connection::OwnNode;
 pub use connection::{Connection, ResponseBody};
 pub use error::{Error, Result};
 pub use keyspace::Keyspace;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use strata_client::{Admin, Keyspace, Options, RawClient, Scheduler, Security, TxnClient};
+use strata_client::{Admin, Keyspace, Options, OwnNode, RawClient, Scheduler, Security, TxnClient};
 
 use crate::Settings;
 use crate::problem::{Code, Result};
@@ -36,8 +36,7 @@ pub(crate) struct Scope {
 }
 
 pub(crate) struct Users {
-    endpoint: String,
-    cluster_id: Arc<dyn Fn() -> u64 + Send + Sync>,
+    own_node: OwnNode,
     security: Option<Arc<Security>>,
     /// Holds the connections that all users share.
     node: Mutex<Option<Scheduler>>,
@@ -55,8 +54,7 @@ struct User {
 impl Users {
     pub(crate) fn new(settings: &Settings) -> Self {
         Self {
-            endpoint: settings.endpoint.clone(),
-            cluster_id: settings.cluster_id.clone(),
+            own_node: settings.node.clone(),
             security: settings.security.clone(),
             node: Mutex::default(),
             by_name: Mutex::default(),
@@ -126,18 +124,12 @@ impl Users {
             repeat_unknown_writes: false,
             ..Options::default()
         };
-        let endpoints = [self.endpoint.clone()];
         let unavailable =
             |error: strata_client::Error| Code::Unavailable.because(error.to_string());
-        let scheduler = Scheduler::connect_with(&endpoints, options, self.security.clone())
-            .await
-            .map_err(unavailable)?;
-        // The gateway calls its own node at the advertised address. From inside a container, for
-        // example, that may lead to another cluster, which must not receive these requests.
-        if scheduler.cluster_id() != (self.cluster_id)() {
-            let reason = format!("another cluster is at {}", self.endpoint);
-            return Err(Code::Unavailable.because(reason));
-        }
+        let scheduler =
+            Scheduler::connect_inside(self.own_node.clone(), options, self.security.clone())
+                .await
+                .map_err(unavailable)?;
         // A new cluster begins its record of erasures at the first read, and earlier versions are `gone`.
         Admin::new(scheduler.clone())
             .erasures(u64::MAX)

@@ -29,6 +29,7 @@ mod watch;
 
 pub use browser::link as browser_link;
 pub use moment::parse_moment;
+pub use strata_client::OwnNode;
 
 use std::sync::Arc;
 
@@ -62,10 +63,8 @@ type Response = http::Response<Body>;
 
 /// What a gateway needs from its node.
 pub struct Settings {
-    /// The address at which the node reaches itself, as `HOST:PORT`.
-    pub endpoint: String,
-    /// Returns the ID of the node's cluster.
-    pub cluster_id: Arc<dyn Fn() -> u64 + Send + Sync>,
+    /// The node, which the gateway calls in process.
+    pub node: OwnNode,
     /// The node's certificates, if the cluster uses TLS.
     pub security: Option<Arc<Security>>,
     /// The memory for bodies and responses. That of watches is separate, and in proportion.

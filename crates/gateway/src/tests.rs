@@ -14,11 +14,13 @@ use crate::json::Data;
 use crate::problem::Problem;
 use crate::query::Query;
 
-/// The endpoint is invalid, so a valid request fails at once with `unavailable`.
+/// The node's address is invalid, so a valid request fails at once with `unavailable`.
 fn gateway(memory_bytes: usize) -> Arc<Gateway> {
     Gateway::new(Settings {
-        endpoint: String::new(),
-        cluster_id: Arc::new(|| 1),
+        node: crate::OwnNode {
+            address: String::new(),
+            pipes: tokio::sync::mpsc::channel(1).0,
+        },
         security: None,
         memory_bytes,
         hosts: vec!["kv.example".into()],

@@ -32,7 +32,8 @@ use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, BytesMut};
 use parking_lot::Mutex;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf};
+use tokio_util::either::Either;
 
 use crate::Socket;
 
@@ -57,7 +58,7 @@ pub struct BufferedSocket {
 }
 
 struct Shared {
-    socket: Socket,
+    socket: Either<Socket, DuplexStream>,
     buffer: BytesMut,
     /// Whether a write to the socket has failed. The unsent bytes are then discarded.
     lost: bool,
@@ -74,9 +75,18 @@ struct Shared {
 impl BufferedSocket {
     /// Wraps a socket. No application data may have been read from the socket yet.
     pub fn new(socket: impl Into<Socket>) -> Self {
+        Self::wrap(Either::Left(socket.into()))
+    }
+
+    /// Wraps one end of a connection within this process.
+    pub fn pipe(end: DuplexStream) -> Self {
+        Self::wrap(Either::Right(end))
+    }
+
+    fn wrap(socket: Either<Socket, DuplexStream>) -> Self {
         BufferedSocket {
             shared: Arc::new(Mutex::new(Shared {
-                socket: socket.into(),
+                socket,
                 buffer: BytesMut::new(),
                 lost: false,
                 yielded: false,
@@ -109,7 +119,8 @@ impl BufferedSocket {
 
 impl Shared {
     fn after_poll(&mut self, ended: bool, context: &mut Context<'_>) {
-        if self.buffer.is_empty() && (self.lost || self.socket.is_flushed()) {
+        let holds_bytes = || matches!(&self.socket, Either::Left(socket) if !socket.is_flushed());
+        if self.buffer.is_empty() && (self.lost || !holds_bytes()) {
             self.yielded = false;
         } else if self.yielded || ended {
             if let Poll::Ready(Err(error)) = self.poll_buffer(context) {

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use axum::body::Body;
 use axum::http::{HeaderValue, Request, Response, Version, header};
-use strata_gateway::{Gateway, Settings};
+use strata_gateway::{Gateway, OwnNode, Settings};
 use strata_server::config::sizing::Budgets;
-use strata_server::{ApiHook, ApiRefusal, Backend, NodeError, NodeOptions, ServerMetrics};
+use strata_server::{ApiHook, ApiRefusal, Backend, NodeError, ServerMetrics};
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -25,7 +25,7 @@ pub(crate) struct Api {
 
 impl Api {
     /// Starts as many threads as the network runtime has.
-    pub(crate) fn start(backend: &Backend, options: &NodeOptions) -> Result<Arc<Self>, NodeError> {
+    pub(crate) fn start(backend: &Backend, node: OwnNode) -> Result<Arc<Self>, NodeError> {
         let runtime = Builder::new_multi_thread()
             .thread_name("http-api")
             .worker_threads(Handle::current().metrics().num_workers())
@@ -33,11 +33,7 @@ impl Api {
             .build()
             .map_err(|error| NodeError::Refused(format!("cannot start the HTTP API: {error}")))?;
         let stopping = watch::Sender::new(false);
-        let gateway = Gateway::new(settings(
-            backend,
-            options.advertised(),
-            stopping.subscribe(),
-        ));
+        let gateway = Gateway::new(settings(backend, node, stopping.subscribe()));
         // The gateway reaches the metrics through the control plane, so they must not own it.
         let gauge = |read: fn(&Gateway) -> usize| {
             let gateway = Arc::downgrade(&gateway);
@@ -106,17 +102,15 @@ impl Drop for Api {
     }
 }
 
-fn settings(backend: &Backend, endpoint: &str, stopping: watch::Receiver<bool>) -> Settings {
+fn settings(backend: &Backend, node: OwnNode, stopping: watch::Receiver<bool>) -> Settings {
     let (control, cluster) = (backend.control.clone(), backend.control.cluster().clone());
-    let own = cluster.clone();
-    let host = endpoint.rsplit_once(':').map(|(host, _)| host);
+    let host = node.address.rsplit_once(':').map(|(host, _)| host);
     let hosts = backend.config.http_hosts().chain(host);
     Settings {
-        endpoint: endpoint.to_owned(),
-        cluster_id: Arc::new(move || own.client_cluster_id()),
         security: backend.network.connections.connector.security.clone(),
         memory_bytes: Budgets::of(&backend.config).http_api as usize,
         hosts: hosts.map(str::to_ascii_lowercase).collect(),
+        node,
         is_enabled: Arc::new(move || {
             (cluster.decisions().http_api).is_some_and(|switch| switch.enabled)
         }),

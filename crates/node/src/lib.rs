@@ -40,6 +40,7 @@ use std::time::{Duration, Instant};
 use futures::future::{BoxFuture, FutureExt};
 use slog::{Logger, info, warn};
 use strata_control::{Cluster, Control, Options, StoreReports};
+use strata_gateway::OwnNode;
 use strata_net::Security;
 use strata_proto::metapb::Region;
 use strata_raftstore::{Dependencies, LoadError, StartError, Store, StoreOptions};
@@ -54,9 +55,10 @@ use strata_server::{
 use strata_storage::snapshot::{SnapshotEngine, SnapshotManager};
 use strata_storage::{Engines, RaftEngineKind};
 use strata_txn::GcOptions;
+use tokio::io::DuplexStream;
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::task::{JoinHandle, JoinSet, spawn_blocking};
 use tokio::time::timeout_at;
 
@@ -386,7 +388,12 @@ impl Node {
     }
 
     /// Adds this crate's handler and pages to the port, and serves it.
-    fn serve_port(&self, listener: TcpListener, api: &Arc<Api>) -> BoxFuture<'static, ()> {
+    fn serve_port(
+        &self,
+        listener: TcpListener,
+        pipes: mpsc::Receiver<DuplexStream>,
+        api: &Arc<Api>,
+    ) -> BoxFuture<'static, ()> {
         let (backend, cluster) = (&self.backend, self.backend.control.cluster());
         let mut port = backend.port();
         self.overview.register(&mut port.handlers);
@@ -407,7 +414,7 @@ impl Node {
             tools: port.tools.clone(),
             config: backend.config.clone(),
         });
-        port.serve(listener, pages.fallback(http::unknown), api.hook())
+        port.serve(listener, pipes, pages.fallback(http::unknown), api.hook())
     }
 
     /// Serves the port until `shutdown` completes, then stops everything.
@@ -417,8 +424,10 @@ impl Node {
         listener: TcpListener,
         shutdown: impl Future<Output = ()> + Send + 'static,
     ) -> Result<(), NodeError> {
-        let api = Api::start(&self.backend, options)?;
-        let serving = tokio::spawn(self.serve_port(listener, &api));
+        let (pipes, incoming) = mpsc::channel(1);
+        let address = options.advertised().to_owned();
+        let api = Api::start(&self.backend, OwnNode { address, pipes })?;
+        let serving = tokio::spawn(self.serve_port(listener, incoming, &api));
         let cluster = self.backend.control.cluster();
         info!(self.logger, "serving";
             "address" => cluster.address(cluster.store_id).unwrap_or_default());

@@ -6,8 +6,9 @@ use axum::Router;
 use futures::future::BoxFuture;
 use strata_control::Control;
 use strata_txn::TxnService;
+use tokio::io::DuplexStream;
 use tokio::net::TcpListener;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 
 use crate::config::Config;
 use crate::config::sizing::Budgets;
@@ -168,13 +169,15 @@ impl Backend {
 }
 
 impl Port<'_> {
-    /// Serves calls, `pages` and the HTTP API until the node stops.
+    /// Serves calls, `pages` and the HTTP API until the node stops. `pipes` yields the connections of the
+    /// HTTP API to its own node.
     ///
     /// # Panics
     /// If a row of the table of RPCs has no handler.
     pub fn serve(
         mut self,
         listener: TcpListener,
+        pipes: mpsc::Receiver<DuplexStream>,
         pages: Router,
         api: ApiHook,
     ) -> BoxFuture<'static, ()> {
@@ -212,6 +215,6 @@ impl Port<'_> {
             logger: network.logger.clone(),
             stopping: self.backend.stopping.clone(),
         };
-        Box::pin(server.run(listener))
+        Box::pin(server.run(listener, pipes))
     }
 }

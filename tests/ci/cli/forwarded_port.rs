@@ -340,16 +340,15 @@ async fn commands_through_a_forwarded_port_use_only_the_cluster_of_the_endpoint(
     let shop = own.client().await.scheduler().load_keyspace("shop").await;
     assert!(shop.is_err(), "{shop:?}");
 
-    // The HTTP API calls its own node at the advertised address, where another cluster listens
-    // here. It must fail with that cause, instead of serving that cluster's keys.
-    eventually_sync("the HTTP API to name the cause", || {
+    // Another cluster listens at the advertised address, but the HTTP API needs no route to its own node.
+    eventually_sync("the HTTP API to serve its own cluster", || {
         let mut socket = std::net::TcpStream::connect(&endpoint).unwrap();
         let request = b"GET /api/kv/key HTTP/1.0\r\nHost: localhost\r\n\r\n";
         socket.write_all(request).unwrap();
         let mut response = String::new();
         socket.read_to_string(&mut response).unwrap();
         assert!(!response.contains(FOREIGN), "{response}");
-        response.contains(CAUSE).then_some(()).ok_or(response)
+        response.ends_with("native").then_some(()).ok_or(response)
     })
     .await;
 }

@@ -126,6 +126,24 @@ impl Scheduler {
         Ok(scheduler)
     }
 
+    /// Like [`Scheduler::connect_with`], for a client that runs inside `node`.
+    ///
+    /// # Errors
+    /// Same as [`Scheduler::connect`].
+    #[doc(hidden)]
+    pub async fn connect_inside(
+        node: crate::OwnNode,
+        options: Options,
+        security: Option<Arc<Security>>,
+    ) -> Result<Self> {
+        let dialing = Self::new_in(Environment::default(), &[&node.address], options, security)?;
+        let mut channels = dialing.channels().clone();
+        channels.own_node = Some(node);
+        let scheduler = dialing.derive(dialing.options().clone(), channels);
+        scheduler.members().await?;
+        Ok(scheduler)
+    }
+
     /// Creates a client that learns the cluster ID from its first member list.
     pub(crate) fn new_in<S: AsRef<str>>(
         environment: Environment,

@@ -27,11 +27,12 @@ use hyper_util::service::TowerToHyperService;
 use slog::{Logger, debug, o, warn};
 use strata_net::{BufferedSocket, Security};
 use strata_proto::stratapb::Role;
-use tokio::io::AsyncReadExt;
+use tokio::io::{AsyncReadExt, DuplexStream};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Handle;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tonic::codegen::StdError;
 
 use super::connection_log::ConnectionLog;
 use super::handlers::Handlers;
@@ -114,7 +115,7 @@ pub fn serve_port(
         stopping,
     };
     Box::pin(async move {
-        server.run(listener).await;
+        server.run(listener, mpsc::channel(1).1).await;
         drop(stop);
     })
 }
@@ -136,7 +137,7 @@ pub(crate) struct PortServer {
 impl PortServer {
     /// Serves until the node stops, then waits up to `server.shutdown-time` for connections to
     /// close.
-    pub(crate) async fn run(self, listener: TcpListener) {
+    pub(crate) async fn run(self, listener: TcpListener, mut pipes: mpsc::Receiver<DuplexStream>) {
         let log = Arc::new(ConnectionLog::default());
         // TLS handshakes get their own thread pool, because each needs an expensive signature and
         // anyone can start many of them at once.
@@ -146,6 +147,10 @@ impl PortServer {
         loop {
             let accepted = tokio::select! {
                 accepted = listener.accept() => accepted,
+                Some(pipe) = pipes.recv() => {
+                    self.serve_pipe(pipe);
+                    continue;
+                }
                 _ = stopping.changed() => break,
             };
             match accepted {
@@ -159,25 +164,14 @@ impl PortServer {
                 }
             }
         }
-        drop(listener);
+        drop((listener, pipes));
         // Connections that are still open after the timeout are aborted when the process exits.
         let _ = timeout(self.server.shutdown_time, self.slots.all_free()).await;
     }
 
-    fn serve(
-        &self,
-        stream: TcpStream,
-        remote: SocketAddr,
-        slot: Arc<Slot>,
-        handshakes: Option<&Pool>,
-        log: &Arc<ConnectionLog>,
-    ) {
-        let _ = stream.set_nodelay(true);
-        #[cfg(target_os = "linux")]
-        let _ = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
-        let mut services = self.services.clone();
-        let (security, callers) = (self.security.clone(), self.callers.clone());
-        let (stream_window, connection_window) = services.memory.windows();
+    /// Returns the HTTP settings of a connection.
+    fn builder(&self) -> Builder<TokioExecutor> {
+        let (stream_window, connection_window) = self.services.memory.windows();
         let mut builder = Builder::new(TokioExecutor::new());
         builder
             .http2()
@@ -194,6 +188,47 @@ impl PortServer {
             .keep_alive_interval(self.transport.keepalive * 5)
             .keep_alive_timeout(self.transport.keepalive * 5);
         builder.http1().timer(TokioTimer::new());
+        builder
+    }
+
+    /// Serves a client inside this process, with the rights of the node's own certificate. It takes no
+    /// slot, because it needs no file descriptor, and so other clients cannot lock it out.
+    fn serve_pipe(&self, pipe: DuplexStream) {
+        let callers = self.callers.as_ref();
+        let caller = callers
+            .expect("a node identifies its callers")
+            .connect_own();
+        let mut services = self.services.clone();
+        services.caller = Some(caller.clone());
+        let (builder, mut stopping) = (self.builder(), self.stopping.clone());
+        let serving = async move {
+            let socket = BufferedSocket::pipe(pipe);
+            let head = read_preface(&socket).await?;
+            serve_http(&builder, services, socket, head, &mut stopping).await
+        };
+        tokio::spawn(async move {
+            // The client reports a failure, and connects again.
+            tokio::select! {
+                _ = Box::pin(serving) => {}
+                () = caller.lose_role() => {}
+            }
+        });
+    }
+
+    fn serve(
+        &self,
+        stream: TcpStream,
+        remote: SocketAddr,
+        slot: Arc<Slot>,
+        handshakes: Option<&Pool>,
+        log: &Arc<ConnectionLog>,
+    ) {
+        let _ = stream.set_nodelay(true);
+        #[cfg(target_os = "linux")]
+        let _ = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
+        let mut services = self.services.clone();
+        let (security, callers) = (self.security.clone(), self.callers.clone());
+        let mut builder = self.builder();
         let (metrics, logger, log) = (self.metrics.clone(), self.logger.clone(), log.clone());
         let evicted = {
             let eviction = slot.evicted();
@@ -281,7 +316,6 @@ impl PortServer {
                     .http2()
                     .max_concurrent_streams(UNVERIFIED_STREAMS_MAX);
             }
-            let service = TowerToHyperService::new(services);
             let socket = BufferedSocket::new(socket);
             let head = tokio::select! {
                 biased;
@@ -292,16 +326,9 @@ impl PortServer {
                 metrics.connections_failed.inc();
                 return;
             };
-            let whole = tokio::io::join(Cursor::new(head).chain(socket.clone()), socket.clone());
-            let connection = builder.serve_connection(TokioIo::new(whole), service);
-            tokio::pin!(connection);
             let ended = tokio::select! {
-                ended = socket.drive(connection.as_mut()) => ended,
+                ended = serve_http(&builder, services, socket, head, &mut stopping) => ended,
                 () = revoked => return,
-                _ = stopping.changed() => {
-                    connection.as_mut().graceful_shutdown();
-                    socket.drive(connection).await
-                }
             };
             // Do not count a timeout as a failure, because hyper reports one whenever it closes an
             // idle HTTP/1.1 connection.
@@ -321,6 +348,27 @@ impl PortServer {
                 () = evicted => {}
             }
         });
+    }
+}
+
+/// Serves a connection whose first bytes, `head`, have been read. When the node stops, the requests in
+/// flight may complete.
+async fn serve_http(
+    builder: &Builder<TokioExecutor>,
+    services: PortServices,
+    socket: BufferedSocket,
+    head: Vec<u8>,
+    stopping: &mut watch::Receiver<bool>,
+) -> Result<(), StdError> {
+    let whole = tokio::io::join(Cursor::new(head).chain(socket.clone()), socket.clone());
+    let service = TowerToHyperService::new(services);
+    let mut connection = pin!(builder.serve_connection(TokioIo::new(whole), service));
+    tokio::select! {
+        ended = socket.drive(connection.as_mut()) => ended,
+        _ = stopping.changed() => {
+            connection.as_mut().graceful_shutdown();
+            socket.drive(connection).await
+        }
     }
 }
 

@@ -4,7 +4,7 @@
 //! checks the call against that caller's permissions. All other calls are checked before they are
 //! forwarded.
 
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -91,6 +91,18 @@ impl Callers {
         Arc::new(caller)
     }
 
+    /// Returns the caller of a connection from inside this process, which is the node itself.
+    pub(crate) fn connect_own(self: &Arc<Self>) -> Arc<Caller> {
+        let (first, last) = self.own_names();
+        self.connect((Ipv4Addr::LOCALHOST, 0).into(), first, last)
+    }
+
+    /// Returns the first name in this node's certificate, and the last if there are several.
+    fn own_names(&self) -> (Option<String>, Option<String>) {
+        let own = self.security.as_ref().map(|security| &security.credentials);
+        own.map_or((None, None), |own| (own.name(), own.last_name()))
+    }
+
     fn caller(self: &Arc<Self>, name: String, address: SocketAddr, usage: Arc<Usage>) -> Caller {
         Caller {
             callers: self.clone(),
@@ -117,10 +129,8 @@ impl Callers {
     /// access control.
     pub(crate) fn state(&self) -> StoreAccess {
         let security = self.security.as_ref();
-        let (user, user_names) = identify(
-            security.and_then(|security| security.credentials.name()),
-            security.and_then(|security| security.credentials.last_name()),
-        );
+        let (first, last) = self.own_names();
+        let (user, user_names) = identify(first, last);
         StoreAccess {
             user,
             user_names,
