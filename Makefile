@@ -59,10 +59,11 @@ WITH_SERVER := STRATA_BIN=$(TESTED_BIN) scripts/nextest.sh
 # Targets that need a fully optimized binary build it, unless STRATA_BIN=FILE names one.
 OPTIMIZED := $(if $(filter file,$(origin STRATA_BIN)),build)
 
+TOOLS_BIN = $(CARGO_TARGET_DIR)/release/strata-dev
 # Seeds of `make sim`.
 SEEDS ?= 0..2000
 
-.PHONY: help setup setup-tests run build build-dev build-dist build-pgo build-hot-paths release test-image test-crates test-semver build-tests test test-core test-sim test-ci test-containers test-clients test-rust-suite test-upgrade package test-package list-tests lint bench bench-data bench-network bench-quick hot-paths sim planted
+.PHONY: help setup setup-tests run build build-tools build-dev build-dist build-pgo build-hot-paths release test-image test-crates test-semver build-tests test test-core test-sim test-ci test-containers test-clients test-rust-suite test-upgrade package test-package list-tests lint bench bench-data bench-network bench-quick hot-paths sim planted
 
 help: ## show this list
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## (.*)/  make \1\t\2/' | expand -t 22
@@ -76,6 +77,9 @@ setup-tests:
 
 build: setup ## build the strata binary with every part optimized
 	cargo build $(RELEASE) -p strata
+
+build-tools: setup ## build strata-dev, which has the simulator
+	cargo build $(RELEASE) -p strata-dev
 
 build-dev: setup
 	cargo build $(WORKSPACE) --bin strata
@@ -226,12 +230,12 @@ bench-quick: $(OPTIMIZED) ## measure the key ratios and run hot-paths; UPDATE=1 
 hot-paths: build-hot-paths ## count instructions of the hot paths; fails at 10 % above scripts/bench/benchmarks.json
 	@$(BENCH_PYTHON) -m bench.instructions.hot_paths $(if $(UPDATE),--update)
 
-sim: build ## simulate clusters under faults, for example: make sim SEEDS=0..10000
-	$(STRATA_BIN) sim --seeds $(SEEDS)
-	$(STRATA_BIN) sim --txn --seeds $(SEEDS)
-	$(STRATA_BIN) sim --feed --seeds $(SEEDS)
-	$(STRATA_BIN) sim --liveness --seeds $(SEEDS)
-	$(STRATA_BIN) sim --advice --seeds $(SEEDS)
+sim: build-tools ## simulate clusters under faults, for example: make sim SEEDS=0..10000
+	$(TOOLS_BIN) sim --seeds $(SEEDS)
+	$(TOOLS_BIN) sim --txn --seeds $(SEEDS)
+	$(TOOLS_BIN) sim --feed --seeds $(SEEDS)
+	$(TOOLS_BIN) sim --liveness --seeds $(SEEDS)
+	$(TOOLS_BIN) sim --advice --seeds $(SEEDS)
 	@cargo build $(RELEASE) -q -p strata-checker --example checker_speed
 	@$(CARGO_TARGET_DIR)/release/examples/checker_speed
 	@$(MAKE) --no-print-directory planted

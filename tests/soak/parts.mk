@@ -30,9 +30,9 @@ soak-searches: setup-tests
 	STRATA_SOAK=1 scripts/nextest.sh sim -E '$(SIMULATED) or package(/^strata-(sim|storage|scheduler)$$/)'
 
 soak-seeds-feed: SOAK_SEEDS = 1000
-$(addprefix soak-,$(SEED_PARTS)): soak-seeds-%: $(OPTIMIZED)
+$(addprefix soak-,$(SEED_PARTS)): soak-seeds-%: build-tools
 	SOAK_SEED=$(SOAK_SEED) && first=$$((SOAK_SEED * 2000)) && \
-		$(STRATA_BIN) sim $(filter-out --raw,--$*) --seeds $$first..$$((first + $(SOAK_SEEDS)))
+		$(TOOLS_BIN) sim $(filter-out --raw,--$*) --seeds $$first..$$((first + $(SOAK_SEEDS)))
 
 soak-seeds-membership: setup-tests
 	SOAK_SEED=$(SOAK_SEED) && first=$$((SOAK_SEED * 2000)) && \

@@ -8,7 +8,7 @@
 //!    nodes that it reaches, and prints the page of the one that knows the most.
 //!
 //! The code is stepped, and does no I/O. The simulator can therefore run it, compare each statement with the
-//! simulated world, and follow the remedies (`strata sim --advice`). No decision of a node depends on it.
+//! simulated world, and follow the remedies (`strata-dev sim --advice`). No decision of a node depends on it.
 //!
 //! Each module depends only on those below it.
 //!

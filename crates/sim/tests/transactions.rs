@@ -1,4 +1,4 @@
-//! Runs the transaction simulation with a fixed set of seeds. `strata sim --txn` runs more seeds.
+//! Runs the transaction simulation with a fixed set of seeds. `strata-dev sim --txn` runs more seeds.
 
 #[path = "common/default_seeds.rs"]
 mod default_seeds;
@@ -21,7 +21,7 @@ fn run(plan: &Plan) -> (RunReport, TxnCounters) {
     let seed = plan.seed;
     let report = plan.run().unwrap_or_else(|failure| {
         panic!(
-            "seed {seed}: {failure}\nreproduce with `strata sim --plan FILE` and this plan:\n{}",
+            "seed {seed}: {failure}\nreproduce with `strata-dev sim --plan FILE` and this plan:\n{}",
             plan.to_json()
         )
     });

@@ -14,10 +14,10 @@ mod confirm;
 mod connect;
 mod diagnosis;
 mod environment;
-mod exit;
+pub mod exit;
 mod figures;
 mod http_get;
-mod output;
+pub mod output;
 mod output_file;
 mod parser;
 mod processor;
@@ -27,6 +27,9 @@ mod spread;
 #[cfg(test)]
 mod tests;
 mod text;
+
+pub use args::Format;
+pub use output_file::create_in_place;
 
 /// Parses this process's command line, runs the command, and returns its exit code. `commit`
 /// is the commit that the binary was built from, or empty.

@@ -89,6 +89,9 @@ fn stream_at(path: &Path) -> Option<Stream> {
 }
 
 /// Like [`File::create`], but if `path` refers to stdout or stderr, reserves that stream instead.
+///
+/// # Errors
+/// The file cannot be created.
 pub fn create_in_place(path: &Path) -> io::Result<File> {
     stream_at(path).map_or_else(|| File::create(path), Stream::reserve)
 }

@@ -20,7 +20,7 @@ const MARK: &str = "strata sim trace, version ";
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TraceError {
     /// The first line is not a trace header.
-    #[error("this is not a trace of `strata sim`")]
+    #[error("this is not a trace of `strata-dev sim`")]
     Form,
     /// The trace has an unsupported version.
     #[error("the trace has version {found}; this binary supports version {TRACE_VERSION}")]

@@ -95,7 +95,7 @@ fn sample(half: u64) {
     for seed in (half..seeds).step_by(2) {
         if let Err(failure) = Plan::draw_advice(seed).run() {
             panic!(
-                "strata sim --advice --seeds {seed}..{}: {failure}",
+                "strata-dev sim --advice --seeds {seed}..{}: {failure}",
                 seed + 1
             );
         }

@@ -34,7 +34,7 @@ const OPERATIONS_MIN: f64 = 40.0;
 /// Prints a failing seed, and its plan after shrinking.
 fn show(seed: u64, failure: Box<Failure>) {
     println!("seed {seed} failed: {failure}");
-    println!("again with: strata sim --seeds {seed}..{}", seed + 1);
+    println!("again with: strata-dev sim --seeds {seed}..{}", seed + 1);
     let shrunk = strata_sim::swarm::shrink(failure, 60);
     println!(
         "shrunk to {}\n{}",
@@ -68,7 +68,7 @@ fn run_seeds(seeds: Range<u64>) -> (Counters, u64, f64) {
     println!("{seconds:.0} simulated seconds, {rate:.0} operations acknowledged in each");
     assert!(
         failed.is_empty(),
-        "failing seeds: {failed:?}; reproduce with: strata sim --seeds SEED..SEED+1"
+        "failing seeds: {failed:?}; reproduce with: strata-dev sim --seeds SEED..SEED+1"
     );
     (counters, acknowledged, seconds)
 }

@@ -1,4 +1,4 @@
-//! The change feed. `strata sim --feed` runs more seeds.
+//! The change feed. `strata-dev sim --feed` runs more seeds.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

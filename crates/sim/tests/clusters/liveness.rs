@@ -19,7 +19,7 @@ fn survives(kind: LastingKind) {
             && let Err(failure) = plan.run()
         {
             panic!(
-                "strata sim --liveness --seeds {seed}..{}: {failure}",
+                "strata-dev sim --liveness --seeds {seed}..{}: {failure}",
                 seed + 1
             );
         }

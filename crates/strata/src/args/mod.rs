@@ -14,7 +14,6 @@ mod lock;
 mod node;
 mod range;
 mod region;
-mod sim;
 mod time;
 mod txn;
 mod units;
@@ -37,7 +36,6 @@ pub use lock::{GuardArgs, LockArgs};
 pub use node::NodeArgs;
 pub use range::{DeleteArgs, DeleteRangeArgs, GetArgs, ListArgs, Listing, Prefix, ScanArgs};
 pub use region::RegionCommand;
-pub use sim::SimArgs;
 pub use time::Moment;
 pub use txn::{Api, HistoryArgs, TxnArgs, TxnCommand, WatchArgs};
 pub use usage::{QuotaCommand, UsageArgs};
@@ -220,8 +218,6 @@ pub enum Command {
     Check(CheckArgs),
     /// Inspect the data directory of a stopped node.
     Debug(DebugArgs),
-    /// Simulate clusters with injected faults and verify the client histories.
-    Sim(SimArgs),
     /// Print a shell completion script.
     #[command(after_help = "Examples:
   strata completions bash > /etc/bash_completion.d/strata

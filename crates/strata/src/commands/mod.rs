@@ -13,7 +13,6 @@ mod manual;
 mod node;
 mod region;
 mod scheduling;
-mod sim;
 mod slow;
 mod status;
 mod store;
@@ -59,7 +58,6 @@ pub fn run(cli: Cli) -> Outcome {
             .inspect(|()| build_info::warn_if_unoptimized("the load generator")),
         Command::Check(args) => check::run(&global, args),
         Command::Debug(args) => processor::check().and_then(|()| debug::run(&global, args)),
-        Command::Sim(args) => sim::run(&global, args),
         Command::Completions { shell } => manual::completions(shell),
         Command::Man { dir } => manual::pages(&global, dir.as_deref()),
         Command::Version => manual::version(&global),

@@ -1,4 +1,4 @@
-//! `strata sim`: simulates whole clusters with injected faults ([`strata_sim::swarm`]). Each run
+//! `strata-dev sim`: simulates whole clusters with injected faults ([`strata_sim::swarm`]). Each run
 //! uses one thread and is fully determined by its seed.
 //!
 //! * With many seeds, each thread claims the next seed in turn. Each failing seed prints the
@@ -7,13 +7,16 @@
 //!   to the fewest faults that still cause the failure, and prints that plan.
 //! * A run's events can be written to a trace file, or compared with an existing trace.
 
-use crate::args::{Format, Global, SimArgs};
-use crate::exit::{Failure, Outcome};
-use crate::output;
+mod args;
+
+pub use args::SimArgs;
+
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use std::path::Path;
 use std::time::{Duration, Instant};
+use strata::exit::{Failure, Outcome};
+use strata::{Format, create_in_place, output};
 use strata_sim::swarm::{self, Plan, trace_file};
 use strata_sim::{Counters, RunReport, TxnCounters};
 
@@ -23,9 +26,9 @@ const SHRINK_RUNS_MAX: usize = 300;
 type Run = Result<RunReport, Box<swarm::Failure>>;
 
 /// Runs a range of seeds or a plan, or replays a trace.
-pub fn run(global: &Global, args: SimArgs) -> Outcome {
+pub fn run(format: Format, args: SimArgs) -> Outcome {
     if let Some(path) = &args.replay {
-        return replay(global, path);
+        return replay(format, path);
     }
     let one_seed = args.seeds.end - args.seeds.start == 1;
     let one = match &args.plan {
@@ -34,7 +37,7 @@ pub fn run(global: &Global, args: SimArgs) -> Outcome {
     };
     if let Some(plan) = one {
         return run_one(
-            global,
+            format,
             &with_operations(plan, args.ops),
             args.trace.as_deref(),
         );
@@ -43,8 +46,7 @@ pub fn run(global: &Global, args: SimArgs) -> Outcome {
         let line = "--trace requires a single seed, such as --seeds 17..18, or a plan";
         return Err(Failure::CommandLine(line.into()));
     }
-    crate::build_info::warn_if_unoptimized("the simulator");
-    run_many(global, &args)
+    run_many(format, &args)
 }
 
 fn draw(args: &SimArgs, seed: u64) -> Plan {
@@ -94,7 +96,7 @@ impl Sums {
     }
 }
 
-fn run_many(global: &Global, args: &SimArgs) -> Outcome {
+fn run_many(format: Format, args: &SimArgs) -> Outcome {
     let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get() as u64);
     let threads = args
         .threads
@@ -115,7 +117,7 @@ fn run_many(global: &Global, args: &SimArgs) -> Outcome {
                     let mut sums = sums.lock();
                     sums.add(&run);
                     if let Err(failure) = run {
-                        let outcome = print_failing_seed(global, args, seed, &failure);
+                        let outcome = print_failing_seed(format, args, seed, &failure);
                         let mut printed = printed.lock();
                         if printed.is_ok() {
                             *printed = outcome;
@@ -127,7 +129,7 @@ fn run_many(global: &Global, args: &SimArgs) -> Outcome {
     });
     printed.into_inner()?;
     let sums = sums.into_inner();
-    print_sums(global, &sums, threads, begun.elapsed())?;
+    print_sums(format, &sums, threads, begun.elapsed())?;
     if sums.failed > 0 {
         return Err(Failure::No(format!(
             "{} of {} seeds failed",
@@ -138,7 +140,7 @@ fn run_many(global: &Global, args: &SimArgs) -> Outcome {
 }
 
 fn print_failing_seed(
-    global: &Global,
+    format: Format,
     args: &SimArgs,
     seed: u64,
     failure: &swarm::Failure,
@@ -153,10 +155,10 @@ fn print_failing_seed(
         _ if args.advice => " --advice",
         _ => "",
     };
-    let again = format!("strata sim{mode} --seeds {seed}..{}{ops}", seed + 1);
+    let again = format!("strata-dev sim{mode} --seeds {seed}..{}{ops}", seed + 1);
     let violations = texts(&failure.violations);
     let line = json!({ "seed": seed, "violations": violations, "again": again });
-    output::print(global.format, &line, || {
+    output::print(format, &line, || {
         let first = violations.first().and_then(|text| text.lines().next());
         format!(
             "seed {seed} failed: {}; reproduce with: {again}",
@@ -180,7 +182,7 @@ fn reached(counters: &Counters, txn_counters: Option<TxnCounters>) -> (Value, St
     (object.into(), output::table(&["reached", "times"], &rows))
 }
 
-fn print_sums(global: &Global, sums: &Sums, threads: u64, wall: Duration) -> Outcome {
+fn print_sums(format: Format, sums: &Sums, threads: u64, wall: Duration) -> Outcome {
     let simulated = sums.simulated.as_secs_f64();
     let speed = simulated / wall.as_secs_f64() / threads as f64;
     let rate = sums.acknowledged as f64 / simulated;
@@ -197,7 +199,7 @@ fn print_sums(global: &Global, sums: &Sums, threads: u64, wall: Duration) -> Out
         "faults": sums.counters.faults,
         "counters": counters,
     });
-    output::print(global.format, &line, || {
+    output::print(format, &line, || {
         format!(
             "{table}\n\n{}, {} failed: {simulated:.0} simulated seconds in {:.1} s on {}, \
              {speed:.0} per second per thread\n{} acknowledged, {rate:.0} per simulated second; \
@@ -213,12 +215,12 @@ fn print_sums(global: &Global, sums: &Sums, threads: u64, wall: Duration) -> Out
     })
 }
 
-fn run_one(global: &Global, plan: &Plan, trace_to: Option<&Path>) -> Outcome {
+fn run_one(format: Format, plan: &Plan, trace_to: Option<&Path>) -> Outcome {
     let run = match trace_to {
         None => plan.run(),
         Some(path) => {
             let (run, trace) = plan.run_traced();
-            let written = crate::output_file::create_in_place(path).and_then(|mut file| {
+            let written = create_in_place(path).and_then(|mut file| {
                 std::io::Write::write_all(&mut file, trace_file::write(plan, &trace).as_ref())
             });
             written.map_err(|error| of_file(path, error))?;
@@ -226,12 +228,12 @@ fn run_one(global: &Global, plan: &Plan, trace_to: Option<&Path>) -> Outcome {
         }
     };
     match run {
-        Ok(report) => print_report(global, plan, &report),
-        Err(failure) => print_failure(global, failure),
+        Ok(report) => print_report(format, plan, &report),
+        Err(failure) => print_failure(format, failure),
     }
 }
 
-fn print_report(global: &Global, plan: &Plan, report: &RunReport) -> Outcome {
+fn print_report(format: Format, plan: &Plan, report: &RunReport) -> Outcome {
     let (counters, table) = reached(&report.counters, report.txn_counters);
     let line = json!({
         "seed": plan.seed,
@@ -243,7 +245,7 @@ fn print_report(global: &Global, plan: &Plan, report: &RunReport) -> Outcome {
         "hash": format!("{:016x}", report.hash),
         "counters": counters,
     });
-    output::print(global.format, &line, || {
+    output::print(format, &line, || {
         format!(
             "{table}\n\nseed {}: {} stores, {} regions, {}, {} acknowledged, \
              {:.1} simulated seconds\n{} events, hash {:016x}",
@@ -260,12 +262,12 @@ fn print_report(global: &Global, plan: &Plan, report: &RunReport) -> Outcome {
 }
 
 /// Prints the violations, then shrinks the plan to the faults that matter and prints it.
-fn print_failure(global: &Global, failure: Box<swarm::Failure>) -> Outcome {
+fn print_failure(format: Format, failure: Box<swarm::Failure>) -> Outcome {
     let seed = failure.plan.seed;
     let faults = failure.plan.strikes.len();
-    if global.format == Format::Text {
+    if format == Format::Text {
         let events = &failure.trace;
-        output::print(global.format, &json!(null), || {
+        output::print(format, &json!(null), || {
             format!("{events}\n\n{failure}\n\nshrinking ...")
         })?;
     }
@@ -284,7 +286,7 @@ fn print_failure(global: &Global, failure: Box<swarm::Failure>) -> Outcome {
             "plan": serde_json::from_str::<Value>(&small.plan.to_json()).unwrap_or_default(),
         },
     });
-    output::print(global.format, &line, || {
+    output::print(format, &line, || {
         let strikes: Vec<Vec<String>> = small
             .plan
             .strikes
@@ -292,7 +294,7 @@ fn print_failure(global: &Global, failure: Box<swarm::Failure>) -> Outcome {
             .map(|strike| vec![strike.at_ms.to_string(), format!("{:?}", strike.kind)])
             .collect();
         format!(
-            "{small}\n\n{}\n\nSave this plan to a file and run it with `strata sim --plan \
+            "{small}\n\n{}\n\nSave this plan to a file and run it with `strata-dev sim --plan \
              FILE`:\n{}\n\nshrunk from {faults} faults to {} in {}, {} ms of work",
             output::table(&["ms", "fault"], &strikes),
             small.plan.to_json(),
@@ -304,14 +306,14 @@ fn print_failure(global: &Global, failure: Box<swarm::Failure>) -> Outcome {
     Err(Failure::No(format!("seed {seed} failed")))
 }
 
-fn replay(global: &Global, path: &Path) -> Outcome {
+fn replay(format: Format, path: &Path) -> Outcome {
     let text = read(path)?;
     let (plan, expected) = trace_file::read(&text).map_err(|error| of_file(path, error))?;
     let (_, trace) = plan.run_traced();
     match trace_file::compare(&expected, &trace) {
         Ok(()) => {
             let line = json!({ "seed": plan.seed, "equal": true, "events": trace.count() });
-            output::print(global.format, &line, || {
+            output::print(format, &line, || {
                 format!("equal: {}", output::count(trace.count(), "event"))
             })
         }

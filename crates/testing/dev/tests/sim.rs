@@ -1,10 +1,10 @@
-//! Runs `strata sim` as a user would, and checks its output and exit codes.
+//! Runs `strata-dev sim` as a user would, and checks its output and exit codes.
 
 use std::process::{Command, Output};
 
-/// Runs `strata sim` with these arguments and waits for it to exit.
+/// Runs `strata-dev sim` with these arguments and waits for it to exit.
 fn sim(args: &[&str]) -> Output {
-    Command::new(env!("CARGO_BIN_EXE_strata"))
+    Command::new(env!("CARGO_BIN_EXE_strata-dev"))
         .arg("sim")
         .args(args)
         .output()
@@ -21,8 +21,6 @@ fn sim_runs_seeds_and_prints_coverage_counters() {
     let out = text(&done.stdout);
     assert_eq!(done.status.code(), Some(0), "{out}{}", text(&done.stderr));
     assert!(out.contains("leader changes"), "{out}");
-    let is_warned = text(&done.stderr).contains("is not optimized");
-    assert_eq!(is_warned, env!("BUILD_OPT_LEVEL") == "0");
     assert!(out.contains("3 seeds, 0 failed"), "{out}");
 
     let done = sim(&["--seeds", "0..3", "--ops", "300", "--format", "json"]);

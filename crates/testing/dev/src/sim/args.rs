@@ -1,4 +1,4 @@
-//! Arguments of `strata sim`.
+//! Arguments of `strata-dev sim`.
 
 use clap::Args;
 use std::ops::Range;
@@ -9,15 +9,15 @@ const SEEDS_MAX: u64 = 10_000_000;
 
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  strata sim                            simulate 200 clusters and print a coverage table
-  strata sim --seeds 0..2000            run more seeds, one thread per core
-  strata sim --txn --seeds 0..2000      run transactions instead of raw operations
-  strata sim --liveness                 check that service continues during a lasting fault
-  strata sim --advice                   check that following `strata why` heals a cluster
-  strata sim --seeds 17..18             show one seed's failure, last events and minimal faults
-  strata sim --plan plan.json           run the minimized plan of a failing seed
-  strata sim --seeds 17..18 --trace run.txt     record every event
-  strata sim --replay run.txt           check that this binary and machine reproduce the trace
+  strata-dev sim                            simulate 200 clusters and print a coverage table
+  strata-dev sim --seeds 0..2000            run more seeds, one thread per core
+  strata-dev sim --txn --seeds 0..2000      run transactions instead of raw operations
+  strata-dev sim --liveness                 check that service continues during a lasting fault
+  strata-dev sim --advice                   check that following `strata why` heals a cluster
+  strata-dev sim --seeds 17..18             show one seed's failure, last events and minimal faults
+  strata-dev sim --plan plan.json           run the minimized plan of a failing seed
+  strata-dev sim --seeds 17..18 --trace run.txt     record every event
+  strata-dev sim --replay run.txt           check that this binary and machine reproduce the trace
 
 Exit codes: 0 no violation found; 1 violation found; 2 usage error; 3 a file could not be
 read or written.")]
