@@ -11,7 +11,7 @@ export AARCH64_UNKNOWN_LINUX_GNU_JEMALLOC_SYS_WITH_LG_PAGE ?= 16
 export EXTRA_CFLAGS ?= -g0
 # AWS-LC then seeds itself from the kernel. Sampling the processor's jitter would delay each command that uses TLS.
 export AWS_LC_SYS_NO_JITTER_ENTROPY ?= 1
-# Where scripts/released.sh keeps the binaries of earlier releases.
+# Where scripts/build-old-release.sh keeps the binaries of earlier releases.
 export RELEASED_BINARIES := $(CACHE)/released
 STRATA_BIN ?= $(CARGO_TARGET_DIR)/release/strata
 export PATH := $(CACHE)/bin:$(HOME)/.cargo/bin:$(PATH)
@@ -123,7 +123,7 @@ LATEST := 0c8ece24
 test-ci: setup-tests build-dev ## the process tests in tests/ci, and the alerts
 	scripts/test-tools.sh chromium promtool go haproxy
 	cd monitoring && promtool check rules alerts.yml && promtool test rules alerts_test.yml
-	scripts/released.sh $(LATEST)
+	scripts/build-old-release.sh $(LATEST)
 	$(WITH_SERVER) default --test ci
 
 # RESTART=10: a node of each cluster is restarted every ten seconds while the clients make their calls.
@@ -137,7 +137,7 @@ test-rust-suite: setup-tests build-dev ## run the Rust client's own integration 
 	STRATA_BIN=$(TESTED_BIN) scripts/test-rust-suite.sh
 
 test-upgrade: setup-tests build-dev ## upgrade a cluster of the latest release node by node, under load
-	scripts/released.sh $(LATEST)
+	scripts/build-old-release.sh $(LATEST)
 	$(WITH_SERVER) default --test ci compatibility::upgrade
 
 include tests/soak/parts.mk

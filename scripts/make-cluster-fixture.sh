@@ -11,7 +11,7 @@ cd "$(dirname "$0")/.."
 
 commit=${1:?usage: scripts/make-cluster-fixture.sh COMMIT [FIRST-PORT]}
 port=${2:-23790}
-strata=$(scripts/released.sh "$commit")
+strata=$(scripts/build-old-release.sh "$commit")
 fixture=$PWD/tests/fixtures/$commit-cluster.tar.gz
 scratch=$(mktemp -d)
 trap 'jobs -p | xargs -r kill; rm -rf "$scratch"' EXIT

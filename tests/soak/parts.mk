@@ -43,7 +43,7 @@ soak-repeat-test: setup-tests build-dev
 
 soak-repeat-ci:
 	scripts/test-tools.sh chromium go haproxy schemathesis
-	scripts/released.sh $(LATEST)
+	scripts/build-old-release.sh $(LATEST)
 	$(ALONE) $(WITH_SERVER) default --test ci
 
 soak-backup: TOOLS = minio

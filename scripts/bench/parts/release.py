@@ -48,7 +48,7 @@ Turns = dict[str, list[Row]]
 @functools.cache
 def programs() -> dict[str, str]:
     released = os.environ.get("STRATA_RELEASED") or subprocess.check_output(
-        [TOP / "scripts/released.sh", RELEASE_COMMIT, "optimized"], text=True).strip()
+        [TOP / "scripts/build-old-release.sh", RELEASE_COMMIT, "optimized"], text=True).strip()
     return {RELEASE: released, "this": STRATA}
 
 

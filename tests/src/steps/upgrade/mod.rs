@@ -11,11 +11,14 @@ use std::path::PathBuf;
 use crate::{Cluster, eventually, eventually_sync};
 use strata_client::RawClient;
 
-/// Returns the binary of the release with this commit, which `scripts/released.sh` has built.
+/// Returns the binary of the release with this commit, which `scripts/build-old-release.sh` has built.
 pub fn released(commit: &str) -> PathBuf {
     let directory = std::env::var_os("RELEASED_BINARIES").expect("run by make");
     let binary = PathBuf::from(directory).join(format!("strata-{commit}"));
-    assert!(binary.exists(), "run `scripts/released.sh {commit}`");
+    assert!(
+        binary.exists(),
+        "run `scripts/build-old-release.sh {commit}`"
+    );
     binary
 }
 

@@ -120,10 +120,17 @@ pub fn job(done: &JobDone) -> Option<String> {
     Some(match done {
         JobDone::Generated {
             result: Ok(meta), ..
-        } => format!("generated a snapshot at {}@{}", meta.index, meta.term),
-        JobDone::Flushed { .. } => "flushed the data engine".to_owned(),
-        JobDone::Installed { index, .. } => format!("installed the snapshot at {index}"),
-        JobDone::LogDeleted { index, .. } => format!("deleted the entries up to {index}"),
+        } => format!(
+            "the region worker generated a snapshot at {}@{}",
+            meta.index, meta.term
+        ),
+        JobDone::Flushed { .. } => "the log GC worker flushed the data engine".to_owned(),
+        JobDone::Installed { index, .. } => {
+            format!("the region worker installed the snapshot at {index}")
+        }
+        JobDone::LogDeleted { index, .. } => {
+            format!("the log GC worker deleted the entries up to {index}")
+        }
         _ => return None,
     })
 }

@@ -7,7 +7,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-commit=${1:?usage: scripts/released.sh COMMIT [optimized]}
+commit=${1:?usage: scripts/build-old-release.sh COMMIT [optimized]}
 cache=${STRATA_CACHE:-$HOME/.cache/strata}
 program=$cache/released/strata-$commit${2:+-optimized}
 if [ ! -x "$program" ]; then
