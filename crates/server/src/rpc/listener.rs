@@ -144,11 +144,13 @@ impl PortServer {
         let threads = Handle::current().metrics().num_workers();
         let handshakes = (self.security.as_ref()).map(|_| Pool::start("offload-tls", threads));
         let mut stopping = self.stopping.clone();
+        // Each pipe that is being served holds a receiver.
+        let open_pipes = watch::Sender::new(());
         loop {
             let accepted = tokio::select! {
                 accepted = listener.accept() => accepted,
                 Some(pipe) = pipes.recv() => {
-                    self.serve_pipe(pipe);
+                    self.serve_pipe(pipe, open_pipes.subscribe());
                     continue;
                 }
                 _ = stopping.changed() => break,
@@ -166,7 +168,8 @@ impl PortServer {
         }
         drop((listener, pipes));
         // Connections that are still open after the timeout are aborted when the process exits.
-        let _ = timeout(self.server.shutdown_time, self.slots.all_free()).await;
+        let closed = futures::future::join(self.slots.all_free(), open_pipes.closed());
+        let _ = timeout(self.server.shutdown_time, closed).await;
     }
 
     /// Returns the HTTP settings of a connection.
@@ -193,7 +196,7 @@ impl PortServer {
 
     /// Serves a client inside this process, with the rights of the node's own certificate. It takes no
     /// slot, because it needs no file descriptor, and so other clients cannot lock it out.
-    fn serve_pipe(&self, pipe: DuplexStream) {
+    fn serve_pipe(&self, pipe: DuplexStream, open: watch::Receiver<()>) {
         let callers = self.callers.as_ref();
         let caller = callers
             .expect("a node identifies its callers")
@@ -212,6 +215,7 @@ impl PortServer {
                 _ = Box::pin(serving) => {}
                 () = caller.lose_role() => {}
             }
+            drop(open);
         });
     }
 
