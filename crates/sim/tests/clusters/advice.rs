@@ -6,13 +6,12 @@ use strata_sim::swarm::Plan;
 use strata_sim::{Mishap, MishapKind};
 
 /// Repairs these mishaps of a cluster of three nodes, and returns the remedies other than waiting.
-fn remedies(seed: u64, kinds: &[MishapKind]) -> Vec<RemedyKind> {
+fn remedies(first_salt: u64, kinds: &[MishapKind]) -> Vec<RemedyKind> {
     let mishap = |(salt, kind): (u64, &MishapKind)| Mishap { kind: *kind, salt };
     let plan = Plan {
-        seed,
         stores: 3,
         replicas: 3,
-        mishaps: (0..).zip(kinds).map(mishap).collect(),
+        mishaps: (first_salt..).zip(kinds).map(mishap).collect(),
         // In the plan of seed 0, the scheduler does not rebuild a lost store's replicas by itself.
         // The cluster therefore heals only if `strata why` advises replacing the store.
         ..Plan::draw_advice(0)
@@ -77,11 +76,12 @@ repairs! {
     two_lost_disks_need_a_salvage: LostDisk LostDisk => Salvage;
 }
 
-/// A slow disk comes first only while it keeps a region from electing a leader, which depends on timing.
+/// A slow disk comes first only while it keeps a region from electing a leader. That depends on the pause
+/// between the two mishaps, which the salt selects.
 #[test]
 fn lost_machine_is_replaced_although_the_majority_is_slow() {
     let mishaps = [MishapKind::LostMachine, MishapKind::SlowSyncs];
-    let mut orders = Vec::from_iter((0..4).map(|seed| remedies(seed, &mishaps)));
+    let mut orders = Vec::from_iter((0..4).map(|salt| remedies(salt, &mishaps)));
     orders.retain(|order| *order != [RepairDisk, Replace]);
     orders.dedup();
     assert_eq!(orders, [[Replace, RepairDisk]]);

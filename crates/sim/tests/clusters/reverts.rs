@@ -129,9 +129,12 @@ fn leaders_step_down_when_their_store_turns_out_to_be_reverted() {
         cluster.run_for(2 * SECOND);
         move_leader(cluster, "a", 2);
         cluster.run_for(5 * SECOND);
+        assert_eq!(evidence(cluster, 2), None, "a current copy is not reverted");
+        // Meanwhile, the scheduler may have balanced the leaders.
+        move_leader(cluster, "a", 2);
         let region = cluster.region_of(b"a").id;
         let leads = |cluster: &Cluster| cluster.store(2).entry(region).unwrap().leads();
-        assert!(leads(cluster), "a current copy is not reverted");
+        assert!(leads(cluster));
         let flag = cluster.control_of(2).unwrap().cluster().reverted_flag();
         flag.mark("evidence".to_owned());
         assert!(cluster.run_until(ms(200), |cluster| !leads(cluster)));

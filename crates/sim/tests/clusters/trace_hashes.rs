@@ -11,11 +11,11 @@ use strata_sim::{FaultKind, Mix, Scenario};
 
 /// Seeds of the default swarm with the hashes of their traces.
 const HASHES: [(u64, u64); 5] = [
-    (1, 0x6a591b1617ea564d),
-    (2, 0x031034907f21e2dd),
-    (3, 0x838322b690b84663),
-    (5, 0x0d044c33a423f68f),
-    (8, 0x0f711b8dc7f77247),
+    (1, 0x80113966f8d3ba7a),
+    (2, 0x6efa67871c0ec172),
+    (3, 0x82183eb1e753b8ee),
+    (5, 0x17889862b75b9d07),
+    (8, 0x8f63c1e6996ba130),
 ];
 
 fn hash(seed: u64) -> u64 {
