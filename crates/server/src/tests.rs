@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use strata_control::Cluster;
-use strata_control::membership::Process;
+use strata_control::membership::{Process, write_decisions};
 use strata_proto::metapb::Store;
-use strata_proto::stratapb::StoreIdent;
+use strata_proto::stratapb::{ClusterDecisions, StoreIdent};
 use strata_raftstore::KNOWN_LEVEL;
 use strata_scheduler::set_level;
 use strata_storage::MemEngine;
@@ -42,6 +42,11 @@ impl Connections {
             boot: 1,
         };
         let records = Box::new(MemEngine::new_pair());
+        let decisions = ClusterDecisions {
+            level: KNOWN_LEVEL,
+            ..ClusterDecisions::default()
+        };
+        write_decisions(&*records, &decisions).unwrap();
         let own_address = addresses[&store_id].clone();
         let cluster = Cluster::load(ident, process, addresses, records).unwrap();
         let connector = Connector {

@@ -86,7 +86,6 @@ impl Calm {
 
 #[cfg(test)]
 mod tests {
-
     use super::*;
     use crate::cluster::options::ClusterOptions;
 
@@ -111,6 +110,8 @@ mod tests {
         let mut options = ClusterOptions::new(3, 1);
         options.store.sleep = false;
         let mut cluster = settled(options);
+        // The running stores keep their own options, so only the check expects sleep.
+        cluster.options.store.sleep = true;
         let problem = Calm::check(&mut cluster).unwrap_err();
         assert!(problem.contains("do not sleep"), "{problem}");
     }
