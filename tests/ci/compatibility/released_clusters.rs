@@ -3,7 +3,6 @@
 //! A single node never sends its old entries to another, and needs no agreement on a cluster level.
 //! Here, two nodes must replay their logs, and bring the third up to date.
 
-use prost::Message;
 use strata_client::txn::ApiVersion;
 use strata_client::{Scan, TxnClient};
 use strata_proto::stratapb::StoreReply;
@@ -11,6 +10,7 @@ use strata_tests::steps::upgrade::wait_for_highest_level;
 use strata_tests::{Cluster, ClusterOptions, eventually};
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpListener;
+use tonic_prost::prost::Message;
 
 use super::released_data::{run, shown, unpack};
 
