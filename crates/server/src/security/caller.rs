@@ -185,7 +185,7 @@ impl Caller {
     /// Returns the caller of a request.
     ///
     /// # Errors
-    /// The request has not passed [`Caller::admit`].
+    /// The request has not passed the check of its caller.
     pub fn of(extensions: &Extensions) -> Result<&Arc<Caller>, Status> {
         (extensions.get()).ok_or_else(|| Status::internal("the call has no caller"))
     }

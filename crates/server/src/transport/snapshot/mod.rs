@@ -123,7 +123,7 @@ pub(crate) type SnapshotFrames = BoxStream<SnapshotFrame>;
 
 type ReplySender = mpsc::Sender<Result<SnapshotReply, Status>>;
 
-/// A [`SnapshotLink`] with its file store type erased.
+/// A `SnapshotLink` with its file store type erased.
 pub trait SnapshotStreams: Send + Sync + 'static {
     /// Starts sending a snapshot to a store, and reports the outcome once. Never blocks.
     ///
