@@ -160,6 +160,9 @@ async fn prefixes_escapes_and_hints_are_alike_in_kv_and_txn() {
         call("delete --prefix").expect(2);
         call("delete --prefix=").expect(2);
         call("delete-range --prefix=").expect(2);
+        // The two spaces pass an empty START and an empty END.
+        let unbounded = call("delete-range  ").expect(2);
+        assert!(unbounded.stderr.contains("add --yes"), "{unbounded:?}");
         call("delete-range user --prefix zebra").expect(2);
         ok("delete --prefix user/");
         assert_eq!(ok("scan --keys-only"), "user\nuser0\nzebra\n");
@@ -179,6 +182,11 @@ async fn prefixes_escapes_and_hints_are_alike_in_kv_and_txn() {
         }
         assert_eq!(ok("delete-range a "), "ok\n");
         assert_eq!(ok("scan --count"), "0\n");
+        for bounds in [" b", "--yes  "] {
+            ok("put a 1");
+            assert_eq!(ok(&format!("delete-range {bounds}")), "ok\n");
+            assert_eq!(ok("scan --count"), "0\n");
+        }
     }
     let ok = |args| run(&cluster, args, "").expect(0).stdout;
     run(&cluster, "kv ttl k", "").expect(1);

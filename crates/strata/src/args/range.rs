@@ -79,13 +79,13 @@ pub struct DeleteRangeArgs {
     /// Start key (inclusive).
     #[arg(required_unless_present = "prefix")]
     pub start: Option<String>,
-    /// End key (exclusive); an empty string means unbounded. In scripts, prefer --prefix: unset
-    /// variables for START and END delete all keys, whereas an empty prefix needs --yes.
+    /// End key (exclusive); an empty string means unbounded.
     #[arg(required_unless_present = "prefix", conflicts_with = "prefix")]
     pub end: Option<String>,
     #[command(flatten)]
     pub prefix: Prefix,
-    /// Allow an empty prefix, and do not ask on a terminal before deleting a range without an end.
+    /// Allow an empty prefix or two empty bounds, which delete all keys. Also do not ask on a terminal
+    /// before deleting a range without an end.
     #[arg(long, short)]
     pub yes: bool,
 }

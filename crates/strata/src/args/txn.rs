@@ -154,7 +154,7 @@ pub enum TxnCommand {
     #[command(after_help = "Examples:
   strata txn delete-range --prefix log/
   strata txn delete-range log/2024 log/2025
-  strata txn delete-range --api v2 \"\" \"\"      all keys of the DEFAULT keyspace
+  strata txn delete-range --api v2 \"\" \"\" --yes      all keys of the DEFAULT keyspace
 
 This is not a transaction. It proceeds region by region and also changes what running transactions
 read, so use it only on keys that none of them uses. It works while a disk is nearly full.

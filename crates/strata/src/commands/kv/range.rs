@@ -163,14 +163,19 @@ pub async fn delete(
 
 /// Asks before a range without an end is deleted. Any redirected stream indicates a script, which
 /// is never asked.
+///
+/// In a script, an empty prefix or two empty bounds are probably unset variables. They select every
+/// key, and no undo reverses a range deletion, so they need `--yes`.
 pub fn confirm(space: Space<'_>, range: &Scan, prefix: &Prefix, is_confirmed: bool) -> Outcome {
-    // In a script, an empty prefix is probably an unset variable.
-    if prefix.prefix.is_some() && range.start.is_empty() && !is_confirmed {
-        return Err(Failure::CommandLine(
-            "the prefix is empty: add --yes to delete all keys".into(),
-        ));
+    if range.start.is_empty() && range.end.is_empty() && !is_confirmed {
+        let cause = match prefix.prefix {
+            Some(_) => "the prefix is empty",
+            None => "START and END are empty",
+        };
+        return Err(Failure::CommandLine(format!(
+            "{cause}: add --yes to delete all keys"
+        )));
     }
-
     if is_confirmed || !range.end.is_empty() || !confirm::is_interactive() {
         return Ok(());
     }
