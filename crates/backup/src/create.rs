@@ -25,7 +25,7 @@ use crate::past;
 use crate::policy::{self, is_live};
 use crate::restore::{blocked_by, incomplete_restores, is_copy};
 use crate::space::Scope;
-use crate::{Error, Progress, Result, Space, Stage, Time};
+use crate::{Error, Progress, Result, Selection, Space, Stage, Time};
 use crate::{blockers, ranges};
 
 /// Maximum number of pages queued for the writer thread.
@@ -36,10 +36,8 @@ const QUEUED_PAGES_MAX: usize = 2;
 pub struct CreateOptions {
     /// A random number that identifies the archive.
     pub archive_id: u64,
-    /// If set, only the keyspace with this name is backed up.
-    pub keyspace: Option<String>,
-    /// Only user keys with this prefix are backed up.
-    pub prefix: Bytes,
+    /// The keys to back up.
+    pub selection: Selection,
     /// If set, only transactional keys are backed up, as they were at this time.
     pub at: Option<Time>,
     /// With `at`, list the ranges whose history is erased as missing, instead of failing.
@@ -69,10 +67,13 @@ pub async fn create(
         Some(keyspace) => Ok(keyspace),
         None => Err(Error::NoKeyspace(name.clone())),
     };
-    let keyspace = options.keyspace.as_ref().map(find).transpose()?;
+    let selection = &options.selection;
+    let keyspace = selection.keyspace.as_ref().map(find).transpose()?;
     let scope = Scope {
         keyspace_id: keyspace.as_ref().map(|keyspace| keyspace.id),
-        prefix: &options.prefix,
+        prefix: &selection.prefix,
+        is_single_key: selection.is_single_key,
+        is_only_api_v1: selection.is_only_api_v1,
         without_raw: options.at.is_some(),
     };
     for restore in incomplete_restores(&cluster).await? {
@@ -220,6 +221,8 @@ pub(crate) async fn header(
         api_v1: api_v1.into(),
         prefix: Bytes::copy_from_slice(scope.prefix),
         keyspace_id: scope.keyspace_id,
+        is_single_key: scope.is_single_key,
+        is_only_api_v1: scope.is_only_api_v1,
         without_raw: scope.without_raw,
         ..ArchiveHeader::default()
     })

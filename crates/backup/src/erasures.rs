@@ -204,7 +204,7 @@ mod tests {
             let scope = Scope {
                 keyspace_id: None,
                 prefix: prefix.as_bytes(),
-                without_raw: false,
+                ..Scope::default()
             };
             let mut watch = ErasureWatch::new(TxnRanges::of(scope), [7]);
             watch.checked_to = (checked_space, checked_key.into());

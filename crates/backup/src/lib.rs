@@ -48,10 +48,11 @@ pub use erasures::await_end_of_erasures;
 pub use error::{Error, Result};
 pub use hold::while_holding;
 pub use pace::{Progress, Stage};
-pub use policy::{Selection, keyspace_name};
+pub use policy::{keyspace_name, narrow};
 pub use restore::{
     Abandoned, Added, Change, Differences, Input, Overwritten, RestoreOptions, Restored,
     UndoOptions, abandon, overwrite, restore, restore_users, undo,
 };
 pub use space::Space;
 pub use strata_client::txn::Time;
+pub use strata_client::txn::selection::Selection;

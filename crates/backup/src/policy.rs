@@ -4,7 +4,6 @@
 
 use std::collections::BTreeSet;
 
-use bytes::Bytes;
 use strata_access::{
     DEFAULT_KEYSPACE, KEYSPACE_ID_MAX, check_keyspace_name, check_user_name, find_keyspace,
 };
@@ -15,52 +14,42 @@ use strata_proto::stratapb::{
 };
 
 use crate::space::Scope;
-use crate::{Error, Result};
+use crate::{Error, Result, Selection};
 
-/// The part of an archive to restore. The default is all of it.
-#[derive(Clone, Debug, Default)]
-pub struct Selection {
-    /// The name of a keyspace. If absent, the archive's own limit to a keyspace applies.
-    pub keyspace: Option<String>,
-    /// A prefix of user keys. If empty, the archive's own prefix applies.
-    pub prefix: Bytes,
-}
-
-impl Selection {
-    /// Returns the header that a backup of only the selected keys would have.
-    ///
-    /// # Errors
-    /// The archive does not cover all selected keys.
-    pub fn narrow(&self, header: &ArchiveHeader) -> Result<ArchiveHeader> {
-        let mut part = header.clone();
-        let policy = AccessPolicy {
-            keyspaces: header.keyspaces.clone(),
-            users: header.users.clone(),
-            quotas: header.quotas.clone(),
-            ..AccessPolicy::default()
-        };
-        if let Some(name) = &self.keyspace {
-            let id = find_keyspace(&policy, name).map(|keyspace| keyspace.id);
-            if !id.is_some_and(|id| Scope::of(header).has_keyspace(id)) {
-                return Err(Error::NotCovered(format!("keyspace {name:?}")));
-            }
-            part.keyspace_id = id;
-            part.set_api_v1(Version1Use::Undecided);
+/// Returns the header that a backup of only the selected keys would have. Where the selection
+/// has no keyspace or no prefix, the archive's own applies.
+///
+/// # Errors
+/// The archive does not cover all selected keys.
+pub fn narrow(header: &ArchiveHeader, selection: &Selection) -> Result<ArchiveHeader> {
+    let mut part = header.clone();
+    let policy = AccessPolicy {
+        keyspaces: header.keyspaces.clone(),
+        users: header.users.clone(),
+        quotas: header.quotas.clone(),
+        ..AccessPolicy::default()
+    };
+    if let Some(name) = &selection.keyspace {
+        let id = find_keyspace(&policy, name).map(|keyspace| keyspace.id);
+        if !id.is_some_and(|id| Scope::of(header).has_keyspace(id)) {
+            return Err(Error::NotCovered(format!("keyspace {name:?}")));
         }
-        if !self.prefix.is_empty() {
-            if !self.prefix.starts_with(&header.prefix) {
-                let prefix = self.prefix.escape_ascii();
-                return Err(Error::NotCovered(format!(
-                    "all keys that start with \"{prefix}\""
-                )));
-            }
-            part.prefix = self.prefix.clone();
-        }
-        if Scope::of(&part) != Scope::of(header) {
-            record(&mut part, &policy);
-        }
-        Ok(part)
+        part.keyspace_id = id;
+        part.set_api_v1(Version1Use::Undecided);
     }
+    if !selection.prefix.is_empty() {
+        if !selection.prefix.starts_with(&header.prefix) {
+            let prefix = selection.prefix.escape_ascii();
+            return Err(Error::NotCovered(format!(
+                "all keys that start with \"{prefix}\""
+            )));
+        }
+        part.prefix = selection.prefix.clone();
+    }
+    if Scope::of(&part) != Scope::of(header) {
+        record(&mut part, &policy);
+    }
+    Ok(part)
 }
 
 /// Returns whether a keyspace is enabled or disabled, as opposed to deleted or being deleted.

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use bytes::Bytes;
 use strata_access::KEYSPACE_ID_MAX;
 use strata_client::txn::{ApiVersion, expired_lock};
-use strata_keys::{KeyRange, Mode, PlainKey};
+use strata_keys::{KeyRange, Mode, PlainKey, successor};
 use strata_proto::stratapb::{ArchiveHeader, FeedRange, RawSpace, StoredPair, UsageScope};
 
 // Archives follow the order of `Space::ALL`. Transactional data comes first, because garbage
@@ -26,6 +26,10 @@ pub(crate) struct Scope<'a> {
     /// The scope covers only user keys with this prefix. In API v2, a prefix without a
     /// `keyspace_id` refers to the `DEFAULT` keyspace.
     pub(crate) prefix: &'a [u8],
+    /// The scope covers only the key that equals `prefix`.
+    pub(crate) is_single_key: bool,
+    /// The scope covers no keyspace.
+    pub(crate) is_only_api_v1: bool,
     /// The scope covers only transactional keys.
     pub(crate) without_raw: bool,
 }
@@ -35,13 +39,15 @@ impl<'a> Scope<'a> {
         Scope {
             keyspace_id: header.keyspace_id,
             prefix: &header.prefix,
+            is_single_key: header.is_single_key,
+            is_only_api_v1: header.is_only_api_v1,
             without_raw: header.without_raw,
         }
     }
 
-    /// Returns whether the scope has neither a keyspace nor a prefix.
+    /// Returns whether the scope is limited to no API version, keyspace or prefix.
     pub(crate) fn is_whole(self) -> bool {
-        self.keyspace_id.is_none() && self.prefix.is_empty()
+        self.keyspace_id.is_none() && self.prefix.is_empty() && !self.is_only_api_v1
     }
 
     /// Returns the scope's range in each key space that it covers.
@@ -66,7 +72,7 @@ impl<'a> Scope<'a> {
 
     /// Returns whether the scope overlaps a keyspace.
     pub(crate) fn has_keyspace(self, id: u32) -> bool {
-        self.is_whole() || self.keyspace_id.unwrap_or(0) == id
+        self.is_whole() || (self.keyspace_id.unwrap_or(0) == id && !self.is_only_api_v1)
     }
 }
 
@@ -105,11 +111,16 @@ impl SpaceExt for Space {
             Space::RawV1 | Space::RawV2 if scope.without_raw => return None,
             Space::TxnV1 | Space::RawV1 if scope.keyspace_id.is_some() => return None,
             Space::TxnV1 | Space::RawV1 => KeyRange::with_prefix(scope.prefix),
+            _ if scope.is_only_api_v1 => return None,
             _ if scope.is_whole() => self.all_keys(),
             Space::TxnV2 => Mode::Txn.range(keyspace_id, scope.prefix),
             Space::RawV2 => Mode::Raw.range(keyspace_id, scope.prefix),
         };
-        Some(range.into_pair())
+        let (start, mut end): (Bytes, Bytes) = range.into_pair();
+        if scope.is_single_key {
+            end = successor(&start).into();
+        }
+        Some((start, end))
     }
 
     fn keyspace_id(self, key: &[u8]) -> Option<u32> {
@@ -149,7 +160,7 @@ mod tests {
             let scope = Scope {
                 keyspace_id: None,
                 prefix,
-                without_raw: false,
+                ..Scope::default()
             };
             assert_eq!(
                 space.range(scope),
@@ -157,6 +168,23 @@ mod tests {
                 "{space}"
             );
         }
+    }
+
+    #[test]
+    fn single_key_of_api_v1_covers_no_longer_key_and_no_keyspace() {
+        let scope = Scope {
+            prefix: b"limit",
+            is_single_key: true,
+            is_only_api_v1: true,
+            without_raw: true,
+            ..Scope::default()
+        };
+        let only = Some(("limit".into(), "limit\0".into()));
+        assert_eq!(
+            Space::ALL.map(|space| space.range(scope)),
+            [only, None, None, None]
+        );
+        assert!(!scope.has_keyspace(0));
     }
 
     #[test]
@@ -171,7 +199,7 @@ mod tests {
             let scope = Scope {
                 keyspace_id: Some(id),
                 prefix,
-                without_raw: false,
+                ..Scope::default()
             };
             assert_eq!(space.range(scope), Some((start.into(), end.into())), "{id}");
             assert_eq!(Space::RawV1.range(scope), None);

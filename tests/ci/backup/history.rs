@@ -58,6 +58,61 @@ async fn printed_commands_undo_the_largest_deletion_and_a_chosen_version() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn printed_commands_change_only_the_listed_keys_of_this_cluster() {
+    let ((cluster, _), (other, _)) = &tokio::join!(node(), node());
+    ok(cluster, "keyspace create shop");
+    let put_all = |value: u32| {
+        for space in ["", "--api v2", "--keyspace shop"] {
+            ok(
+                cluster,
+                &format!("txn {space} put limit {value}; txn {space} put limit2 {value}"),
+            );
+        }
+    };
+    let values = || {
+        let scans = "txn scan l m; txn --api v2 scan l m; txn --keyspace shop scan l m";
+        ok(cluster, scans)
+            .replace("limit2 ", "")
+            .replace("limit ", "")
+    };
+    put_all(1);
+    put_all(2);
+    ok(other, "txn put limit newer");
+
+    // Where the address leads to another cluster, the version protects it.
+    let printed = history(cluster, "limit");
+    let command = printed.rsplit_once("strata ").unwrap().1.trim_end();
+    let misled = command.replace(
+        &format!("--endpoints={}", cluster.endpoints_flag()),
+        "--yes",
+    );
+    assert_fails(attempt(other, &misled), "another cluster");
+    assert_eq!(ok(other, "txn get limit"), "newer");
+
+    let done = ok(cluster, &format!("{command} --yes"));
+    assert_eq!(values(), "1 2 2 2 2 2");
+    put_all(3);
+    paste(done.split('`').nth(1).unwrap(), 0).await;
+    assert_eq!(values(), "2 3 3 3 3 3");
+
+    put_all(4);
+    paste(&history(cluster, "--api v2 limit"), 0).await;
+    assert_eq!(values(), "4 4 3 4 4 4");
+    put_all(5);
+    paste(&history(cluster, ""), 0).await;
+    assert_eq!(values(), "5 4 5 5 5 5");
+
+    // Without `--api`, a prefix also covers the keyspace DEFAULT.
+    let page = json(cluster, &words("txn history limit"), b"");
+    let before = page["items"][0]["before"].as_str().unwrap();
+    ok(cluster, &format!("undo --prefix limit --to {before} --yes"));
+    assert_eq!(values(), "4 4 3 4 5 5");
+    for flags in ["--key=", "--key a --prefix a", "--api v1 --keyspace shop"] {
+        attempt(cluster, &format!("undo --to {before} --yes {flags}")).expect(2);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn history_begins_after_an_erasure_only_for_the_erased_keys() {
     let (cluster, _) = &node().await;
     ok(

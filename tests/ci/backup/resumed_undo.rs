@@ -118,7 +118,8 @@ async fn same_age_resumes_an_undo_and_its_advice_takes_back_both_runs() {
     assert_eq!(keys(cluster), GOOD);
     let holds = long_holds(cluster).await;
     assert!(
-        holds.len() == 1 && printed.ends_with(&format!("--to {}`", holds[0])),
+        holds.len() == 1
+            && printed.contains(&format!("{} --to {}-", cluster.endpoints_flag(), holds[0])),
         "{holds:?} {printed}"
     );
 

@@ -110,9 +110,14 @@ async fn command_that_takes_an_undo_back_reaches_the_same_cluster() {
     strata(&words(&format!("{pasted} --yes --timeout 2m"))[1..], b"").expect(0);
     assert_eq!(ok(cluster, "txn get k"), "2");
 
-    // A script adds its own connection flags.
+    // A script gets the same flags, and may add its own.
     let scripted = advice(&ok(cluster, &undo));
-    assert!(scripted.starts_with("strata undo --to "), "{scripted}");
+    assert!(scripted.contains(&cluster.endpoints_flag()), "{scripted}");
+    ok(
+        cluster,
+        &format!("{} --yes", scripted.trim_start_matches("strata")),
+    );
+    assert_eq!(ok(cluster, "txn get k"), "2");
 }
 
 #[tokio::test(flavor = "multi_thread")]

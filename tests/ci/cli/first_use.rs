@@ -75,19 +75,14 @@ async fn terminal_omits_lines_that_scripts_still_get() {
     put("first");
     put("second");
     let history = run(&cluster, "txn history k", "").expect(0).stdout;
-    let time = history
-        .split(" --to ")
-        .nth(1)
-        .unwrap()
-        .split(' ')
-        .next()
-        .unwrap();
+    let time = history.split(" --to ").nth(1).unwrap().trim_end();
     let (watch, undo) = (
         format!("txn watch k --since {time} --until -0s"),
         format!("undo --yes --to {time}"),
     );
     // A script that was killed during an undo finds the time with which to resume in these notes.
-    let resume = format!("to repeat or resume this undo, use --to {time}");
+    let timestamp = time.split_once('-').unwrap().0;
+    let resume = format!("to repeat or resume this undo, use --to {timestamp}");
     let undo_notes = vec![&*resume, "overwriting: within gc.life-time, --at "];
     for (command, kept, omitted, notes) in [
         (watch, "second", "resolved", vec![]),

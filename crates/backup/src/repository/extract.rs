@@ -82,7 +82,7 @@ impl Repository {
         // Only a replay yields the archive's keyspaces, but the target's must have the same IDs.
         header.keyspaces = cluster.policy().await?.keyspaces;
         header.keyspaces.retain(is_live);
-        let Ok(part) = selection.narrow(&header) else {
+        let Ok(part) = crate::narrow(&header, selection) else {
             return Ok(());
         };
         if blocking_restore(&cluster, Scope::of(&part))
@@ -349,7 +349,7 @@ impl Repository {
             .await?;
         let unlisted = Error::Damaged(Name::Entry(view.head.number), Problem::Unchained);
         let policy = history.take_policy(&replayed.written_keyspaces);
-        let mut header = options.selection.narrow(&policy.ok_or(unlisted)?)?;
+        let mut header = crate::narrow(&policy.ok_or(unlisted)?, options.selection)?;
         header.cluster_id = view.head.manifest.identity.cluster_id;
         (header.timestamp, header.created_ms) = (target.timestamp, millis(target.timestamp));
         let raw_ts = history.ended_ts;

@@ -55,7 +55,7 @@ impl Manifest {
         let later = self.round.as_ref().and_then(|round| {
             let (delay, part) = (
                 round.delay.as_ref()?,
-                selection.narrow(round.policy.as_ref()?).ok()?,
+                crate::narrow(round.policy.as_ref()?, selection).ok()?,
             );
             (!overlap(&delay.ranges, &Scope::of(&part).ranges())).then_some(delay.resolved_ts)
         });

@@ -127,9 +127,10 @@ pub(crate) fn command_hash(repository_id: u64, selection: &Selection, time: Opti
         Some(Time::Ago(ago)) => format!("-{}", ago.as_millis()),
     };
     let keyspace = selection.keyspace.as_deref().unwrap_or_default();
+    let narrowing = 2 * u64::from(selection.is_single_key) + u64::from(selection.is_only_api_v1);
     xxh3_64_with_seed(
         &[time.as_bytes(), keyspace.as_bytes(), &selection.prefix].join(&0),
-        repository_id,
+        repository_id ^ narrowing,
     )
 }
 

@@ -117,7 +117,7 @@ pub async fn restore(
     options: RestoreOptions,
 ) -> Result<Restored> {
     let source = Source::open(input).await?;
-    let header = options.selection.narrow(source.header())?;
+    let header = crate::narrow(source.header(), &options.selection)?;
     let mut id = marker::id(source.header(), &header, false);
     if header.salvaged && !options.allow_salvaged {
         return Err(Error::Salvaged);

@@ -32,7 +32,7 @@ use crate::hold::Hold;
 use crate::pace::Pace;
 use crate::policy::is_live;
 use crate::space::Scope;
-use crate::{Error, Progress, Result, Space, Stage, keyspace_name, past};
+use crate::{Error, Progress, Result, Space, Stage, keyspace_name, narrow, past};
 
 /// Maximum number of differing keys that a dry run lists.
 const LISTED_KEYS_MAX: usize = 1000;
@@ -105,7 +105,7 @@ pub(super) async fn overwrite_from(
 ) -> Result<Overwritten> {
     let reader = rewound(file).await?;
     let is_dry_run = matches!(run, Run::Dry | Run::Preview);
-    let part = options.selection.narrow(reader.header())?;
+    let part = narrow(reader.header(), &options.selection)?;
     if part.salvaged && !options.allow_salvaged {
         return Err(Error::Salvaged);
     }

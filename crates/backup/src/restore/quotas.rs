@@ -59,7 +59,7 @@ impl QuotaUsage {
         (is_api_v2 == keyspace_id.is_some()).then_some(Scope {
             keyspace_id: *keyspace_id,
             prefix,
-            without_raw: false,
+            ..Scope::default()
         })
     }
 
@@ -116,7 +116,9 @@ impl QuotaUsage {
         let now = cluster.txn.timestamp().await?;
         for space in Space::ALL {
             let is_wider = |keys: &Scope<'_>| {
-                space.range(part).is_none() || !keys.prefix.starts_with(part.prefix)
+                space.range(part).is_none()
+                    || part.is_single_key
+                    || !keys.prefix.starts_with(part.prefix)
             };
             if let Some(keys) = self.keys(space).filter(is_wider)
                 && cluster.has_data((space, keys), now).await?

@@ -71,8 +71,7 @@ pub async fn undo(
     let backup = CreateOptions {
         // The same keys and time yield the same marker.
         archive_id: command_hash(0, &selection, at),
-        keyspace: selection.keyspace,
-        prefix: selection.prefix,
+        selection,
         at,
         allow_erased,
         rate_limit: None,

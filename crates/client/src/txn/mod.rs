@@ -42,6 +42,8 @@ mod pessimistic;
 mod resolve;
 mod retries;
 mod scan;
+#[doc(hidden)]
+pub mod selection;
 mod snapshot;
 mod stuck;
 #[cfg(test)]

@@ -305,28 +305,6 @@ fn first_readable(
     (Timestamp::from_version(version), limit)
 }
 
-/// Returns the command that undoes the commits after the timestamp `to`.
-#[must_use]
-pub fn undo_command(keyspace: Option<&str>, prefix: &[u8], to: u64) -> String {
-    format!("strata undo{} --to {to}", scope_flags(keyspace, prefix))
-}
-
-/// Returns the flags of `strata` that select keys, each with a leading space. A user pastes them into
-/// a shell, so a prefix is in hexadecimal unless all its bytes are harmless there. The name of an
-/// existing keyspace always is.
-#[must_use]
-pub fn scope_flags(keyspace: Option<&str>, prefix: &[u8]) -> String {
-    let mut flags = keyspace.map_or(String::new(), |name| format!(" --keyspace={name}"));
-    let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"/_-.:".contains(byte);
-    if !prefix.iter().all(is_plain) {
-        flags += " --hex --prefix=";
-        flags.extend(prefix.iter().map(|byte| format!("{byte:02x}")));
-    } else if !prefix.is_empty() {
-        flags += &format!(" --prefix={}", prefix.escape_ascii());
-    }
-    flags
-}
-
 /// Formats Unix milliseconds as in RFC 3339, or as a number if the year has more than four digits.
 pub fn date(ms: i64) -> String {
     match jiff::Timestamp::from_millisecond(ms) {
@@ -347,20 +325,6 @@ mod tests {
         assert_eq!(date(4_107_542_400_000), "2100-03-01T00:00:00.000Z");
         assert_eq!(date(-1), "1969-12-31T23:59:59.999Z");
         assert_eq!(date(i64::MAX), "9223372036854775807 ms after 1970");
-    }
-
-    #[test]
-    fn bad_input_prefix_stays_one_word_of_an_undo_command() {
-        let command = |prefix| undo_command(Some("shop"), prefix, 7);
-        assert_eq!(undo_command(None, b"", 7), "strata undo --to 7");
-        assert_eq!(
-            command(b"-a/"),
-            "strata undo --keyspace=shop --prefix=-a/ --to 7"
-        );
-        assert_eq!(
-            command(b"$(a) '\n"),
-            "strata undo --keyspace=shop --hex --prefix=2428612920270a --to 7"
-        );
     }
 
     #[test]

@@ -1,12 +1,13 @@
 //! The versions of a key, and the commits that have changed a prefix.
 
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use serde::Serialize;
 use strata_client::Timestamp;
-use strata_client::txn::past::{date, undo_command};
+use strata_client::txn::past::date;
+use strata_client::txn::selection::Selection;
 use strata_client::txn::{Time, Version};
 
 use super::page::limit;
@@ -46,18 +47,15 @@ pub(crate) struct Entry {
 /// The command that undoes a commit. It repeats the key, which may be long, so it is formatted only
 /// when it is written.
 pub(crate) struct Undo {
-    keyspace: Option<String>,
-    keys: Bytes,
-    before: Timestamp,
+    /// The keys, and the flag that leads to this cluster.
+    target: Arc<(Selection, String)>,
+    before: Version,
 }
 
 impl fmt::Display for Undo {
     fn fmt(&self, output: &mut fmt::Formatter) -> fmt::Result {
-        output.write_str(&undo_command(
-            self.keyspace.as_deref(),
-            &self.keys,
-            self.before.version(),
-        ))
+        let (selection, connection) = &*self.target;
+        output.write_str(&selection.undo_command(connection, self.before))
     }
 }
 
@@ -113,16 +111,20 @@ pub(crate) async fn read(call: &Call<'_>, limit: usize) -> Result<History> {
 
     let newest = page.items.first().map_or(page.begins, |first| first.ts);
     let history = client.history(newest).await?;
+    // The request's host may be a proxy, or the user's own machine. An undo needs the advertised
+    // addresses anyway.
+    let address = shlex::try_quote(&call.gateway.settings.node.address).unwrap_or_default();
+    let selection = Selection::of_history(keyspace, keys, !call.key.is_empty());
+    let target = Arc::new((selection, format!(" --endpoints={address}")));
     let entry = |ts: Timestamp, deletions| {
-        let before = page.before(ts);
+        let before = page.before(ts).map(|before| history.version(before));
         Entry {
             version: Text(history.version(ts)),
             date: date(ts.physical),
-            before: before.map(|before| Text(history.version(before))),
+            before: before.map(Text),
             undo: before.map(|before| {
                 Text(Undo {
-                    keyspace: keyspace.clone(),
-                    keys: keys.clone(),
+                    target: target.clone(),
                     before,
                 })
             }),

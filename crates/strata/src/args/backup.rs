@@ -4,9 +4,11 @@ use std::num::NonZeroU64;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use strata_server::config::{Setting, Size};
 
+use super::Api;
 use super::time::{self, At, Moment};
 
 pub(super) fn rate(word: &str) -> Result<NonZeroU64, String> {
@@ -150,10 +152,10 @@ pub struct ScopeArgs {
     #[arg(long, value_name = "NAME")]
     pub keyspace: Option<String>,
     /// Select only the keys that start with this prefix.
-    #[arg(long)]
+    #[arg(long, group = "keys")]
     pub prefix: Option<String>,
-    /// Interpret the prefix as hexadecimal.
-    #[arg(long, requires = "prefix")]
+    /// Interpret the prefix or key as hexadecimal.
+    #[arg(long, requires = "keys")]
     pub hex: bool,
 }
 
@@ -266,6 +268,7 @@ pub struct RestoreArgs {
   strata undo --to -10m --keyspace shop --dry-run
   strata undo --to -10m --keyspace shop
   strata undo --to 2026-05-04T12:30:00Z --prefix shop/ --yes
+  strata undo --to -10m --api v1 --key limit
 
 Stop the application first. The command lists the keys that differ, asks, and writes their earlier
 values. Locks stay unchanged, and so do raw keys, which have no history. After an interruption,
@@ -277,6 +280,18 @@ pub struct UndoArgs {
     pub to: Moment,
     #[command(flatten)]
     pub scope: ScopeArgs,
+    /// Select only this key.
+    #[arg(long, group = "keys", value_parser = NonEmptyStringValueParser::new())]
+    pub key: Option<String>,
+    /// Select only the keys of API v1, or with v2 those of the DEFAULT keyspace. By default, --prefix
+    /// and --key apply to both, and without them the command covers every keyspace too.
+    #[arg(
+        long,
+        value_enum,
+        hide_possible_values = true,
+        conflicts_with = "keyspace"
+    )]
+    pub api: Option<Api>,
     /// List the keys that differ, and change nothing.
     #[arg(long)]
     pub dry_run: bool,

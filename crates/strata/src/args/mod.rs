@@ -83,12 +83,15 @@ pub struct Global {
         value_name = "HOST:PORT,..."
     )]
     pub endpoints: Vec<String>,
+    // A printed command has the connection flags, and a script that runs it adds its own. These three may
+    // therefore be repeated, as `--endpoints` may.
     /// CA certificates for TLS (PEM); also used by `node` and `up`.
     #[arg(
         long,
         global = true,
         help_heading = GLOBAL_OPTIONS,
         env = "STRATA_SECURITY_CA_PATH",
+        overrides_with = "ca_path",
         value_name = "FILE"
     )]
     pub ca_path: Option<PathBuf>,
@@ -98,6 +101,7 @@ pub struct Global {
         global = true,
         help_heading = GLOBAL_OPTIONS,
         env = "STRATA_SECURITY_CERT_PATH",
+        overrides_with = "cert_path",
         value_name = "FILE"
     )]
     pub cert_path: Option<PathBuf>,
@@ -107,6 +111,7 @@ pub struct Global {
         global = true,
         help_heading = GLOBAL_OPTIONS,
         env = "STRATA_SECURITY_KEY_PATH",
+        overrides_with = "key_path",
         value_name = "FILE"
     )]
     pub key_path: Option<PathBuf>,

@@ -17,7 +17,7 @@ use strata_backup::archive::{self, Summary};
 use strata_backup::repository::Repository;
 use strata_backup::salvage::Directories;
 use strata_backup::{CreateOptions, Error, Progress, Selection};
-use strata_client::{Options, RawClient};
+use strata_client::{Options, RawClient, Timestamp, TxnClient};
 
 use crate::args::{BackupCommand, Global, RestoreArgs, ScopeArgs};
 use crate::exit::{Context, Failure, Outcome};
@@ -82,11 +82,9 @@ async fn dispatch(global: &Global, command: BackupCommand, bar: &Arc<StageBar>) 
             scope.prefix = scope
                 .prefix
                 .filter(|word| at.time.is_some() || !word.is_empty());
-            let Selection { keyspace, prefix } = selection(global, scope)?;
             let options = CreateOptions {
                 archive_id: random_id()?,
-                keyspace,
-                prefix,
+                selection: selection(global, scope)?,
                 at: match at.time {
                     Some(moment) => Some(connect::time_of(global, moment).await?),
                     None => None,
@@ -158,7 +156,21 @@ fn selection(global: &Global, scope: ScopeArgs) -> Result<Selection, Failure> {
             "the prefix is empty: omit --prefix to select all keys".into(),
         ));
     }
-    Ok(Selection { keyspace, prefix })
+    Ok(Selection {
+        keyspace,
+        prefix,
+        ..Selection::default()
+    })
+}
+
+/// Formats a timestamp for a printed command. Any other cluster refuses its version. But the keys are
+/// already written, so if the cluster does not respond now, the user must still get the timestamp.
+async fn printed_version(client: &TxnClient, timestamp: Option<u64>) -> Option<String> {
+    let timestamp = Timestamp::from_version(timestamp?);
+    Some(match client.history(timestamp).await {
+        Ok(history) => history.version(timestamp).to_string(),
+        Err(_) => timestamp.version().to_string(),
+    })
 }
 
 fn random_id() -> io::Result<u64> {
@@ -245,7 +257,7 @@ async fn create(global: &Global, path: &Path, options: CreateOptions, bar: &Stag
     let is_torn = match result {
         Err(Error::Erased) => true,
         // The next attempt omits the deleted keyspace.
-        Err(Error::NoKeyspace(_)) => options.keyspace.is_none(),
+        Err(Error::NoKeyspace(_)) => options.selection.keyspace.is_none(),
         _ => false,
     };
     let summary = if is_torn && can_restart && options.at.is_none() {

@@ -5,9 +5,8 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 use strata_backup::archive::{Summary, version};
 use strata_backup::{
-    Added, Change, Differences, Overwritten, Progress, Space, Stage, keyspace_name,
+    Added, Change, Differences, Overwritten, Progress, Selection, Space, Stage, keyspace_name,
 };
-use strata_client::txn::past;
 
 use crate::commands::scheduling::api_v1_name;
 use crate::{confirm, output, progress, text};
@@ -260,11 +259,6 @@ fn selected(done: &Overwritten) -> Summary {
     }
 }
 
-/// Returns the flags that select `part`, each after a space. They need no quoting in a shell.
-pub fn scope_flags(part: &Summary) -> String {
-    past::scope_flags(only_keyspace(part), &part.header.prefix)
-}
-
 /// Returns the change, the keyspace and the user key of each listed difference.
 fn differing(done: &Overwritten) -> impl Iterator<Item = (&str, Space, Option<String>, &[u8])> {
     done.keys.iter().map(|(space, key, change)| {
@@ -303,15 +297,20 @@ pub fn key_lines(done: &Overwritten) -> Vec<String> {
 }
 
 /// Says how to undo an overwrite of `part`.
-fn undo_advice(part: &Summary, timestamp: u64) -> String {
-    let flags = scope_flags(part);
+fn undo_advice(part: &Summary, version: &str, connection: &str) -> String {
+    let selection = Selection {
+        keyspace: only_keyspace(part).map(str::to_owned),
+        prefix: part.header.prefix.clone(),
+        ..Selection::default()
+    };
+    let flags = selection.flags();
     let reach = if flags.is_empty() {
         ", which rolls back all keyspaces"
     } else {
         ""
     };
     format!(
-        "to undo this, run `strata backup create FILE{flags} --at {timestamp}`, and overwrite with FILE{reach}"
+        "to undo this, run `strata backup create FILE{flags} --at {version}{connection}`, and overwrite with FILE{reach}"
     )
 }
 
@@ -338,7 +337,8 @@ pub fn overwritten_json(done: &Overwritten) -> Value {
     json
 }
 
-pub fn overwritten_text(done: &Overwritten) -> String {
+/// `before` is the version that undoes the overwrite, and `connection` has the flags that reach its cluster.
+pub fn overwritten_text(done: &Overwritten, before: Option<String>, connection: &str) -> String {
     let rows = Space::ALL
         .iter()
         .zip(&done.differences)
@@ -372,10 +372,7 @@ pub fn overwritten_text(done: &Overwritten) -> String {
         let keys = output::count(skipped, "differing key");
         lines.push(format!("{keys} skipped in the archive's missing ranges"));
     }
-    lines.extend(
-        done.undo_timestamp
-            .map(|timestamp| undo_advice(&part, timestamp)),
-    );
+    lines.extend(before.map(|version| undo_advice(&part, &version, connection)));
     if raw_v1 + raw_v2 > 0 {
         lines.push("raw keys have no history: only an earlier backup undoes their changes".into());
     }

@@ -217,8 +217,10 @@ async fn overwrite(
     if !is_dry_run {
         warn_if_open(&client, &done.summary).await;
     }
+    let txn = strata_client::TxnClient::new(client.scheduler().clone());
+    let before = super::printed_version(&txn, done.undo_timestamp).await;
     output::print(global.format, &report::overwritten_json(&done), || {
-        report::overwritten_text(&done)
+        report::overwritten_text(&done, before, &crate::connect::repeated_flags(global))
     })?;
     if falls_short && !args.allow_erased {
         return Err(Failure::No("the backup lacks some keys at that time: use the time in the warning, or accept that with --allow-erased".into()));
@@ -234,7 +236,7 @@ async fn restore_users(
 ) -> Outcome {
     let client = connect(global).await?;
     let summary = verified(file, &bar).await?;
-    let header = options.selection.narrow(&summary.header)?;
+    let header = strata_backup::narrow(&summary.header, &options.selection)?;
     let added =
         strata_backup::restore_users(&client, &header, options.allow_salvaged, &*bar).await?;
     warn_if_open(&client, &summary).await;

@@ -2,12 +2,13 @@
 
 use std::sync::{Arc, OnceLock};
 
+use strata_access::DEFAULT_KEYSPACE;
 use strata_backup::repository::date;
-use strata_backup::{Overwritten, UndoOptions};
+use strata_backup::{Overwritten, Selection, UndoOptions};
 
 use super::report::{self, StageBar};
-use super::{block_on, connect, on_thread, random_id, selection};
-use crate::args::{Api, Global, UndoArgs};
+use super::{block_on, connect, on_thread, printed_version, random_id, selection};
+use crate::args::{Api, Global, ScopeArgs, UndoArgs};
 use crate::connect::{check_history, repeated_flags, transactions};
 use crate::exit::{Failure, Outcome};
 use crate::signals::{Hangup, Stop};
@@ -43,9 +44,10 @@ async fn undo(
             "add --yes to change the keys, or --dry-run to list them".into(),
         ));
     }
+    let selection = keys(global, &args)?;
     let options = UndoOptions {
         run_id: random_id()?,
-        selection: selection(global, args.scope)?,
+        selection: selection.clone(),
         to: args.to,
         allow_erased: args.allow_erased,
         scratch: args.scratch.dir(),
@@ -71,12 +73,15 @@ async fn undo(
         is_wanted(planned).await && begun.set(planned.part.timestamp).is_ok()
     };
     let client = connect(global).await?;
-    check_history(&transactions(client.scheduler(), Api::V1), args.to).await?;
+    let txn = transactions(client.scheduler(), Api::V1);
+    check_history(&txn, args.to).await?;
     let done = strata_backup::undo(&client, options, confirm).await?;
     bar.clear();
     if done.is_dry_run && asks && !is_needless(&done) {
         return Err(Failure::No("nothing was changed".into()));
     }
+    let before = printed_version(&txn, done.undo_timestamp).await;
+    let first = printed_version(&txn, done.first_timestamp).await;
     output::print(global.format, &report::overwritten_json(&done), || {
         let mut lines = if asks {
             Vec::new()
@@ -104,25 +109,34 @@ async fn undo(
         if changed(&done) == 0 || !confirm::is_interactive() {
             lines.push("raw keys have no history, and are unchanged".into());
         }
-        let (first, before) = (done.first_timestamp, done.undo_timestamp);
-        if let Some(first) = first.filter(|_| !done.is_dry_run && first != before) {
+        let is_half_undone = !done.is_dry_run && done.first_timestamp != done.undo_timestamp;
+        if let Some(first) = first.filter(|_| is_half_undone) {
             // Scripts take the command that reverses an undo from the first backticks, or from the
             // last line. This note must therefore have no backticks, and come before that command.
             lines.push(format!(
                 "taking this run back leaves the keys half undone; --to {first} instead returns to the state before the first run, and discards all writes since"
             ));
         }
-        // A person pastes the command as it is, so it must lead to the same cluster. A script adds
-        // its own connection flags, and a repeated flag would be refused.
-        let connection = confirm::is_interactive().then(|| repeated_flags(global));
         lines.extend(before.map(|before| {
-            format!(
-                "to take this back, run `strata undo{}{} --to {before}`",
-                report::scope_flags(&done.summary),
-                connection.unwrap_or_default()
-            )
+            let command = selection.undo_command(&repeated_flags(global), before);
+            format!("to take this back, run `{command}`")
         }));
         lines.join("\n")
+    })
+}
+
+/// Returns the keys that the flags select.
+fn keys(global: &Global, args: &UndoArgs) -> Result<Selection, Failure> {
+    let default = (args.api == Some(Api::V2)).then(|| DEFAULT_KEYSPACE.to_owned());
+    let scope = ScopeArgs {
+        keyspace: args.scope.keyspace.clone().or(default),
+        prefix: args.key.clone().or(args.scope.prefix.clone()),
+        hex: args.scope.hex,
+    };
+    Ok(Selection {
+        is_single_key: args.key.is_some(),
+        is_only_api_v1: args.api == Some(Api::V1),
+        ..selection(global, scope)?
     })
 }
 

@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use strata_client::Timestamp;
-use strata_client::txn::past::{date, undo_command};
-use strata_client::txn::{Commit, Commits, Time};
+use strata_client::txn::past::date;
+use strata_client::txn::selection::Selection;
+use strata_client::txn::{Commit, Commits, History, Time, Version};
 use strata_keys::text::abbreviated;
 
 use super::key_or_prefix;
@@ -28,11 +29,14 @@ pub async fn run(global: &Global, space: Space<'_>, args: &HistoryArgs) -> Outco
         true => client.versions(keys, at, limit).await,
         false => client.commits(keys, at, limit).await,
     };
+    let page = connection.explain(page).await?;
+    let newest = page.items.first().map_or(page.begins, |first| first.ts);
+    let keyspace = space.keyspace_name().map(str::to_owned);
     let report = Report {
-        page: connection.explain(page).await?,
-        space,
-        keys,
-        is_key,
+        history: client.history(newest).await?,
+        page,
+        hex: space.hex,
+        selection: Selection::of_history(keyspace, keys.clone(), is_key),
         flags: connect::repeated_flags(global),
     };
     output::print(global.format, &report.json(), || report.text())?;
@@ -42,29 +46,42 @@ pub async fn run(global: &Global, space: Space<'_>, args: &HistoryArgs) -> Outco
     Ok(())
 }
 
-struct Report<'a> {
+struct Report {
     page: Commits,
-    space: Space<'a>,
+    history: History,
+    hex: bool,
     /// The key or the prefix whose history is shown.
-    keys: &'a [u8],
-    is_key: bool,
+    selection: Selection,
     /// The connection flags, such as `--endpoints`, with which a printed undo command reaches the
     /// same cluster as this command.
     flags: String,
 }
 
-impl Report<'_> {
-    /// Returns the command that restores the state before a commit, if that state is still readable.
+impl Report {
+    /// Returns the version just before a commit, if that is still readable.
+    fn before(&self, commit: Timestamp) -> Option<Version> {
+        Some(self.history.version(self.page.before(commit)?))
+    }
+
+    /// Returns the command that restores the state before a commit.
     fn undo(&self, commit: Timestamp) -> Option<String> {
-        let to = self.page.before(commit)?.version();
-        Some(undo_command(self.space.keyspace_name(), self.keys, to) + &self.flags)
+        Some(
+            self.selection
+                .undo_command(&self.flags, self.before(commit)?),
+        )
     }
 
     fn json(&self) -> Value {
-        let (page, hex) = (&self.page, self.space.hex);
+        let (page, hex) = (&self.page, self.hex);
         let entry = |ts: Timestamp, deletions: u64| {
-            let (date, undo) = (date(ts.physical), self.undo(ts));
-            json!({ "ts": ts.version(), "date": date, "deletions": deletions, "undo": undo })
+            json!({
+                "ts": ts.version(),
+                "version": self.history.version(ts).to_string(),
+                "before": self.before(ts).map(|before| before.to_string()),
+                "date": date(ts.physical),
+                "deletions": deletions,
+                "undo": self.undo(ts),
+            })
         };
         let items = page.items.iter().map(|commit| {
             let mut item = entry(commit.ts, commit.deletions);
@@ -84,7 +101,11 @@ impl Report<'_> {
     fn text(&self) -> String {
         let page = &self.page;
         let rows = Vec::from_iter(page.items.iter().map(|commit| self.row(commit)));
-        let detail = if self.is_key { "value" } else { "first key" };
+        let detail = if self.selection.is_single_key {
+            "value"
+        } else {
+            "first key"
+        };
         let mut lines = vec![match rows.is_empty() {
             true => "no changes".into(),
             false => output::table(&["date", "timestamp", "puts", "deletions", detail], &rows),
@@ -93,9 +114,6 @@ impl Report<'_> {
         lines.push(format!("history begins at {begins}: {cause}"));
         if let Some(next) = page.next {
             lines.push(format!("for older entries, use --at {}", next.version()));
-        }
-        if self.keys.is_empty() && self.space.keyspace_name().is_none() && !rows.is_empty() {
-            lines.push("these commands undo the changes of all keys, also in keyspaces; to spare the others, repeat this with --prefix".into());
         }
         let first = page.items.first().map(|first| first.ts);
         if let Some((ts, count @ 2..)) = page.most_deletions.filter(|(ts, _)| Some(*ts) != first)
@@ -107,20 +125,15 @@ impl Report<'_> {
             ));
         }
         if let Some(undo) = first.and_then(|first| self.undo(first)) {
-            // An undo selects only by prefix, so it may reach more keys than this command has listed.
-            let reach = match self.is_key {
-                true => " of this key, and of longer keys that start with it",
-                false => "",
-            };
             lines.push(format!(
-                "to undo the top entry (choose another with --at TIMESTAMP) and all later changes{reach}, run:\n  {undo}"
+                "to undo the top entry (choose another with --at TIMESTAMP) and all later changes, run:\n  {undo}"
             ));
         }
         lines.join("\n")
     }
 
     fn row(&self, commit: &Commit) -> Vec<String> {
-        let detail = match self.is_key {
+        let detail = match self.selection.is_single_key {
             true => commit.value.as_deref().unwrap_or_default(),
             false => &commit.key,
         };
@@ -135,7 +148,7 @@ impl Report<'_> {
 
     /// Returns the beginning of a key or value. The JSON output has all of it.
     fn shown(&self, bytes: &[u8]) -> String {
-        match self.space.hex {
+        match self.hex {
             true => abbreviated(hex::encode(bytes).as_bytes()),
             false => abbreviated(bytes),
         }
