@@ -47,6 +47,8 @@ def test_other_values_and_overflows_are_refused(api: Client) -> None:
         problem = api.expect("cannot-add", "POST", "kv", {"key": api.prefix, "add": amount}).body
         assert word in problem["detail"], problem
         equal(api.get(f"kv/{api.prefix}"), value.encode())
+    largest = api.expect(200, "POST", "kv", {"key": api.prefix, "add": 0}).body
+    equal(largest, {"sum": 2**63 - 1, "sum_str": str(2**63 - 1)})
     equal(add(api, api.prefix, -(2**63)), -1)
 
 

@@ -26,8 +26,33 @@ pub fn print(format: Format, json: &Value, text: impl FnOnce() -> String) -> Out
 /// Returns what [`print()`] would print, without the final newline.
 pub fn render(format: Format, json: &Value, text: impl FnOnce() -> String) -> String {
     match format {
-        Format::Json => json.to_string(),
+        Format::Json => {
+            let mut json = json.clone();
+            add_string_forms(&mut json);
+            json.to_string()
+        }
         Format::Text => text(),
+    }
+}
+
+/// JavaScript and `jq` round integers above 2⁵³, such as timestamps and cluster IDs, and a rounded
+/// timestamp selects another state. Each member `NAME` with such a number therefore gets a member
+/// `NAME_str`, with the same digits as a string.
+fn add_string_forms(json: &mut Value) {
+    match json {
+        Value::Array(items) => items.iter_mut().for_each(add_string_forms),
+        Value::Object(members) => {
+            members.values_mut().for_each(add_string_forms);
+            let strings = Vec::from_iter(members.iter().filter_map(|(name, value)| {
+                let number = value
+                    .as_number()?
+                    .as_i128()
+                    .filter(|number| number.abs() > 1 << 53)?;
+                Some((format!("{name}_str"), number.to_string().into()))
+            }));
+            members.extend(strings);
+        }
+        _ => {}
     }
 }
 
@@ -113,6 +138,15 @@ pub fn peer_role(peer: &Peer) -> &'static str {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn numbers_that_parsers_round_get_a_string_form() {
+        let json = serde_json::json!({ "count": 1u64 << 53, "sum": i64::MIN, "items": [{ "ts": (1u64 << 53) + 1 }] });
+        assert_eq!(
+            render(Format::Json, &json, String::new),
+            r#"{"count":9007199254740992,"items":[{"ts":9007199254740993,"ts_str":"9007199254740993"}],"sum":-9223372036854775808,"sum_str":"-9223372036854775808"}"#
+        );
+    }
 
     #[test]
     fn table_columns_are_aligned() {

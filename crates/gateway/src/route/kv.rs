@@ -136,7 +136,12 @@ pub(super) async fn update(call: &Call<'_>) -> Result<Response> {
                 .clerks
                 .run(call.clients().await?, add)
                 .await?;
-            Ok(content(JSON, json::line(&json!({ "sum": sum }))))
+            let mut body = json!({ "sum": sum });
+            // JavaScript rounds such numbers.
+            if sum.unsigned_abs() > 1 << 53 {
+                body["sum_str"] = sum.to_string().into();
+            }
+            Ok(content(JSON, json::line(&body)))
         }
         (Some(_), ..) => Err(invalid("add", "used without `old` and `new`")),
     }
