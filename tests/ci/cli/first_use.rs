@@ -436,6 +436,9 @@ async fn https_never_means_plaintext() {
 #[tokio::test(flavor = "multi_thread")]
 async fn why_fails_for_an_unhealthy_cluster_only_if_it_checks() {
     let mut cluster = Cluster::start().await;
+    // A busy machine may cause findings, but the check must not end before there is a verdict.
+    let first = run(&cluster, "why --check", "");
+    assert!(!first.stdout.contains("not known yet"), "{first:?}");
     for (killed, code, words) in [
         (None, 0, ""),
         (Some(3), 1, "node 3"),

@@ -267,7 +267,7 @@ pub struct SlowArgs {
 pub struct WhyArgs {
     /// Show this key's lock and its waiters, and a latency breakdown for its region.
     pub key: Option<String>,
-    /// Exit with code 1 unless the cluster is known to be healthy.
+    /// Exit with code 1 unless the cluster is healthy. After a start, wait up to --timeout for a verdict.
     #[arg(long, conflicts_with = "key")]
     pub check: bool,
     /// Interpret the key as hexadecimal.

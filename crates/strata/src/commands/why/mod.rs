@@ -15,6 +15,7 @@ use strata_diagnosis::pages::region::{RegionPage, SampledCall, SampledWrite};
 use strata_diagnosis::pages::why::FindingEntry;
 use strata_diagnosis::survey::Diagnosis;
 use strata_proto::stratapb::SchedulingResponse;
+use tokio::time::{Instant, sleep};
 
 use crate::args::{Global, WhyArgs};
 use crate::commands::region::routing_key;
@@ -29,6 +30,8 @@ use crate::{output, text};
 const PAGE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for querying the scheduler.
 const SCHEDULER_TIMEOUT: Duration = Duration::from_secs(1);
+/// The pause before `--check` asks again for a verdict.
+const VERDICT_PAUSE: Duration = Duration::from_millis(200);
 /// The list of checks that is printed when nothing is wrong.
 const CHECKS: &str = "quorum and leader of every region, replica lag, links, zones, disks, clocks, memory, open files, \
                          certificates, write stalls, elections, garbage collection, region sizes and hot ranges";
@@ -43,7 +46,17 @@ pub async fn run(global: &Global, args: &WhyArgs) -> Outcome {
 async fn cluster(global: &Global, checks: bool) -> Outcome {
     let security = connect::security(global)?;
     connect::wait_for_resolver(global, &global.endpoints).await?;
-    let best = diagnosis::diagnose(global).await?.map_err(|errors| {
+    let deadline = Instant::now() + Duration::from_secs_f64(global.timeout);
+    let mut result = diagnosis::diagnose(global).await?;
+    // Nodes that have just started have no verdict yet. A check that failed then would fail after
+    // every start, so it waits for one.
+    let is_undecided =
+        |best: &Diagnosis| best.page.known == Some(false) && best.page.findings.is_empty();
+    while checks && result.as_ref().is_ok_and(is_undecided) && Instant::now() < deadline {
+        sleep(VERDICT_PAUSE).await;
+        result = diagnosis::diagnose(global).await?;
+    }
+    let best = result.map_err(|errors| {
         let advice = connect::advice(
             security.as_deref(),
             &errors,
