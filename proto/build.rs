@@ -35,6 +35,7 @@ fn main() {
         .bytes(".")
         .btree_map(".stratapb")
         .type_attribute("stratapb.UsageScope", "#[derive(PartialOrd, Ord)]")
+        .type_attribute("errorpb.WriteStamp", "#[derive(PartialOrd, Ord)]")
         .codec_path("crate::codec::BoundedCodec")
         // Generate default stubs, because servers in tests implement only a few calls.
         .generate_default_stubs(true)

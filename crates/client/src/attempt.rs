@@ -19,6 +19,7 @@ use crate::environment::{Environment, http_client};
 use crate::raw_stream::CallsInFlight;
 use crate::reaction::{self, Reaction};
 use crate::scheduler::{Leader, Place, RegionInfo, is_final};
+use crate::stamps::Stamps;
 use crate::streams::Streams;
 use crate::{Connection, Error, Result, Scheduler, channels};
 use std::future::Future;
@@ -41,8 +42,10 @@ const HINTS_WITHOUT_BACKOFF: u32 = 2;
 pub(crate) enum Kind {
     /// A request that changes nothing, so it is always retried.
     Read,
-    /// A write that may be retried even if it was already executed.
+    /// A write that has no further effect once it has been executed, such as one in a session.
     RepeatableWrite,
+    /// A write that may be retried, but whose lost attempts must be revoked (`stamps`).
+    StampedWrite,
     /// A write that must not be retried if it may have been executed.
     SingleWrite,
 }
@@ -104,6 +107,7 @@ pub(crate) struct Core {
     pub(crate) scheduler: Scheduler,
     pub(crate) cache: Cache,
     pub(crate) streams: Streams,
+    stamps: Stamps,
     pub(crate) abandoned: AbandonedWrites,
     pub(crate) raw_calls: CallsInFlight,
     /// The average row size of the last scan, which determines the size of the next scan's first
@@ -145,6 +149,15 @@ enum Failed {
 const SILENCE_MIN: Duration = Duration::from_millis(100);
 
 impl Failed {
+    /// Returns whether the request may have been executed, or may still be.
+    fn is_lost(&self) -> bool {
+        match self {
+            Failed::Region(error) => error.undetermined_result.is_some(),
+            Failed::Status(status) => !channels::was_never_sent(status),
+            Failed::Timeout(_) | Failed::SlowTransfer => true,
+        }
+    }
+
     /// Returns whether the store seems to be down, frozen or unreachable.
     fn is_silence(&self) -> bool {
         match self {
@@ -161,6 +174,7 @@ impl Core {
             cache: Cache::new(scheduler.environment().clone()),
             streams: Streams::new(scheduler.environment().clone()),
             scheduler,
+            stamps: Stamps::default(),
             abandoned: AbandonedWrites::default(),
             raw_calls: CallsInFlight::default(),
             row_bytes: Default::default(),
@@ -365,12 +379,16 @@ impl Core {
             .max_decoding_message_size(channels::MESSAGE_BYTES_MAX)
             .max_encoding_message_size(channels::MESSAGE_BYTES_MAX);
         let environment = self.scheduler.environment();
+        let stamp = (kind == Kind::StampedWrite).then(|| self.stamps.next(route.region.id));
         let call = Call {
             environment: environment.clone(),
             address: address.clone(),
             client,
             connection,
-            context: context(route, self.scheduler.cluster_id()),
+            context: kvrpcpb::Context {
+                strata_stamp: stamp,
+                ..context(route, self.scheduler.cluster_id())
+            },
             time,
         };
         // Box the call's future: it is large, and would be copied whenever an enclosing future
@@ -413,6 +431,9 @@ impl Core {
             None if channels.transfer_time_left(&address, time).is_zero() => Failed::Timeout(time),
             None => Failed::SlowTransfer,
         };
+        if let Some(stamp) = stamp.filter(|_| failure.is_lost()) {
+            self.stamps.on_lost(route.region.id, stamp);
+        }
         if failure.is_silence() {
             self.cache.on_silence(route);
             self.scheduler.nodes().avoid(&address);
@@ -487,6 +508,12 @@ impl Core {
                     pause = None;
                 }
             }
+            Reaction::Stamp(current) => {
+                self.stamps.on_refused(route.region.id, current);
+                if budget.try_skip_backoff(HINTS_WITHOUT_BACKOFF + 1) {
+                    pause = None;
+                }
+            }
             Reaction::Wait(at_least) => pause = Some(at_least),
             // A store returns `EntryTooLarge` both for an oversized command and for an oversized
             // response. A read proposes no command, so here the response was too large.
@@ -557,7 +584,7 @@ impl Core {
 fn on_lost(kind: Kind, budget: &mut RetryBudget, reason: String) -> Result<()> {
     match kind {
         Kind::Read => budget.note(reason),
-        Kind::RepeatableWrite => budget.note_unknown(reason),
+        Kind::RepeatableWrite | Kind::StampedWrite => budget.note_unknown(reason),
         Kind::SingleWrite => {
             budget.note_unknown(reason);
             return Err(budget.timeout_error());

@@ -120,6 +120,7 @@ mod reaction;
 mod refusal;
 mod replicas;
 mod scheduler;
+mod stamps;
 mod streams;
 mod timestamps;
 pub mod txn;

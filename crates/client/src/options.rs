@@ -18,10 +18,9 @@ pub struct Options {
     pub pause_min: Duration,
     /// Maximum backoff between attempts. Default: 400 ms.
     pub pause_max: Duration,
-    /// Whether to retry a put or delete whose response was lost. Executing such a write twice in a
-    /// row is harmless. However, the first attempt may still be executed much later, and overwrite
-    /// another client's write. A compare-and-swap is never retried after a lost response. Default:
-    /// true.
+    /// Whether to retry a put or delete whose response was lost. It may then be executed twice, and
+    /// overwrite another client's write in between, but never after the call has succeeded. A
+    /// compare-and-swap is never retried after a lost response. Default: true.
     pub repeat_unknown_writes: bool,
     /// Number of connections to each store. One connection handles tens of thousands of requests
     /// per second. Small transactional requests share a stream on one of the connections. When the

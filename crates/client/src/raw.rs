@@ -95,7 +95,7 @@ impl RawClient {
     /// Returns the retry policy for puts and deletes, which can safely be executed twice in a row.
     pub(crate) fn repeatable(&self) -> Kind {
         if self.scheduler().options().repeat_unknown_writes {
-            Kind::RepeatableWrite
+            Kind::StampedWrite
         } else {
             Kind::SingleWrite
         }

@@ -9,6 +9,7 @@
 //! | not_leader with a leader | leader updated | retry, backing off after the first few |
 //! | not_leader without a leader | route dropped | back off |
 //! | epoch_not_match | route replaced from the error, or dropped | same as with a named leader |
+//! | an outdated stamp | kept | retry with the named stamp, backing off after the first few |
 //! | stale_command, read_index_not_ready, merging, not initialized | kept | back off |
 //! | read_index_not_ready without a region | route dropped | back off |
 //! | region_not_found, key_not_in_region, mismatch_peer_id | route dropped | back off |
@@ -36,6 +37,8 @@ pub(crate) enum Reaction {
     Leader(metapb::Peer),
     /// The region's epoch has changed. Holds the current regions that the store listed, if any.
     Regions(Vec<metapb::Region>),
+    /// The leader expects this stamp.
+    Stamp(errorpb::WriteStamp),
     /// The route is stale: back off, and look up the region again.
     Forget,
     /// Both the route and the store's address are stale.
@@ -74,6 +77,9 @@ pub(crate) fn judge(error: &errorpb::Error) -> Reaction {
     }
     if let Some(changed) = &error.epoch_not_match {
         return Reaction::Regions(changed.current_regions.clone());
+    }
+    if let Some(current) = error.strata_stamp {
+        return Reaction::Stamp(current);
     }
     if let Some(busy) = &error.server_is_busy {
         return Reaction::Wait(Duration::from_millis(busy.backoff_ms));

@@ -1,6 +1,7 @@
 //! Request errors, with the details that clients need to decide what to do next.
 
 use bytes::Bytes;
+use strata_proto::errorpb::WriteStamp;
 use strata_proto::metapb::{Peer, Region};
 use strata_proto::refusal::TOO_LARGE;
 
@@ -70,6 +71,13 @@ pub enum Error {
     StaleCommand {
         /// The requested region.
         region_id: u64,
+    },
+    /// The request's stamp is from another term, or was revoked. The client repeats the request with the
+    /// current one.
+    #[error("the write's stamp is outdated")]
+    StaleStamp {
+        /// The leader's current stamp.
+        current: WriteStamp,
     },
     /// The request was meant for another store.
     #[error("the request is for store {requested}, this is store {actual}")]

@@ -116,7 +116,10 @@ impl Grpc {
     }
 
     /// Sends a request on the store's stream if possible, and otherwise as a unary call.
-    fn dispatch(&self, target: Call, request: Request) -> Calling<Response> {
+    fn dispatch(&self, target: Call, mut request: Request) -> Calling<Response> {
+        if let Request::DeleteRange(range) = &mut request {
+            range.context.get_or_insert_default().strata_stamp = target.context.strata_stamp;
+        }
         match self.core.streams.send_to(&target, request, target.time) {
             Sent::No(request) => match self.environment().simulator() {
                 Some(simulator) => {
@@ -227,6 +230,8 @@ impl Backend for Grpc {
             Request::Get(_) | Request::BatchGet(_) | Request::Scan(_) | Request::ScanLock(_) => {
                 Kind::Read
             }
+            // Unlike the commands of a transaction, a late range deletion would destroy newer keys.
+            Request::DeleteRange(ref range) if !range.notify_only => Kind::StampedWrite,
             _ => Kind::RepeatableWrite,
         };
         Box::pin(async move {

@@ -204,7 +204,9 @@ impl<E: Engine> Gate<E> {
             | admin_request!()
             | RequestBody::SystemWrite(_) => None,
         };
-        let Some(body) = body.filter(|_| route == Route::Here) else {
+        // A transactional range deletion begins with a snapshot, whose stamp only the shard can check.
+        let is_stamped = pending.request.header.stamp.is_some();
+        let Some(body) = body.filter(|_| route == Route::Here && !is_stamped) else {
             pending
                 .cancellation
                 .timeline

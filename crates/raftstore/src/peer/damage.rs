@@ -43,11 +43,11 @@ impl<E: Engine> Peer<E> {
 
     /// Handles the apply shard's report that it cannot apply the next entry.
     pub(crate) fn on_halted(&mut self, damage: String) {
-        self.halt = Some(Halt {
+        self.halt = Some(Box::new(Halt {
             damage,
             transfers: 0,
             next_transfer_at: Duration::ZERO,
-        });
+        }));
     }
 
     /// Returns whether a message must be dropped, so that a peer with damaged data (withdrawn or

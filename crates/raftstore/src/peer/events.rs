@@ -42,7 +42,12 @@ impl<E: Engine> Peer<E> {
         let Request { header, body } = &pending.request;
         let route = check_address(context.store_id, header, body, &facts);
         let route = route.and_then(|route| match route {
-            Route::Here => self.refusal_for_damage(body).map_or(Ok(route), Err),
+            Route::Here => {
+                header
+                    .stamp
+                    .map_or(Ok(()), |stamp| self.check_stamp(stamp))?;
+                self.refusal_for_damage(body).map_or(Ok(route), Err)
+            }
             Route::NoLeader => Ok(route),
         });
         match route {

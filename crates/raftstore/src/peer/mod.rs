@@ -14,8 +14,8 @@
 //! * `life_cycle` lists the states that exclude each other.
 //!
 //! See also: `events` (dispatch), `propose` (writes), `replicate` (messages, Readys,
-//! persistence and apply results), `read_index` (reads), `send`, `sleep`, `space`, `damage`,
-//! `transfer_leader` and `report`.
+//! persistence and apply results), `read_index` (reads), `send`, `sleep`, `space`, `stamp`,
+//! `damage`, `transfer_leader` and `report`.
 
 mod compact_log;
 pub(crate) mod context;
@@ -30,6 +30,7 @@ mod report;
 mod send;
 pub(crate) mod sleep;
 mod space;
+mod stamp;
 pub(crate) mod state;
 mod transfer_leader;
 
@@ -40,6 +41,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use strata_planted_faults::planted;
 use strata_proto::eraftpb::HardState;
+use strata_proto::errorpb::WriteStamp;
 use strata_proto::metapb::{self, Region};
 use strata_proto::stratapb::RaftApplyState;
 use strata_raft::{Config, Counts, RawNode, Storage as _};
@@ -96,6 +98,8 @@ pub struct Peer<E: Engine> {
     /// Readys that are not synced yet, oldest first.
     pub(crate) unsynced: VecDeque<UnsyncedReady>,
     pub(crate) writes: Writes,
+    /// The highest stamp that this peer has accepted as a leader.
+    stamp: WriteStamp,
     /// Proposals made since the last Ready. Their terms are unknown until their entries appear in
     /// the next Ready.
     pub(crate) fresh: Vec<FreshProposal>,
@@ -140,7 +144,7 @@ pub struct Peer<E: Engine> {
     pub(crate) install: Option<Install>,
     /// Set while the peer cannot apply its next entry, because the entry needs data in a damaged
     /// file.
-    pub(crate) halt: Option<damage::Halt>,
+    pub(crate) halt: Option<Box<damage::Halt>>,
     /// Whether the peer is waiting for the store FSM to reserve a snapshot's range.
     pub(crate) reservation_pending: bool,
     /// Whether this peer campaigns on its first tick, because its region has never had a leader.
@@ -198,6 +202,7 @@ impl<E: Engine> Peer<E> {
             applying: ApplyIndexes::new(apply_state.applied_index, hard_state.commit),
             unsynced: VecDeque::new(),
             writes: Writes::default(),
+            stamp: WriteStamp::default(),
             fresh: Vec::new(),
             needs_clock_entry: Vec::new(),
             advance_clock: false,

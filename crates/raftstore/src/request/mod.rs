@@ -21,6 +21,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use strata_proto::eraftpb::ConfChangeType;
+use strata_proto::errorpb::WriteStamp;
 use strata_proto::metapb;
 use strata_proto::raft_cmdpb::ChangePeerRequest;
 use strata_proto::stratapb::{AddResult, DataCommand, DumpPage, MergeCommand, RawSpace};
@@ -53,6 +54,8 @@ pub struct RequestHeader {
     /// The latest term that the sender knows. The request is refused if the peer's term is higher
     /// by two or more. Not checked if 0.
     pub term: u64,
+    /// The stamp with which the sender can revoke this request later. Not checked if `None`.
+    pub stamp: Option<WriteStamp>,
     /// Whether any replica may serve a read, using ReadIndex.
     pub replica_read: bool,
     /// The deadline on the driver's monotonic clock. A request that has not been proposed or served

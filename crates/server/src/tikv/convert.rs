@@ -30,6 +30,7 @@ pub(crate) fn header(context: Option<&Context>, deadline: Duration) -> RequestHe
         peer: context.peer,
         epoch: context.region_epoch,
         term: context.term,
+        stamp: context.strata_stamp,
         replica_read: context.replica_read,
         deadline,
     }

@@ -158,6 +158,10 @@ pub(crate) fn refuse(error: Error, own_store_id: u64) -> Refusal {
         Error::StaleCommand { .. } => region(message, |e| {
             e.stale_command = Some(errorpb::StaleCommand {});
         }),
+        Error::StaleStamp { current } => region(message, |e| {
+            e.stale_command = Some(errorpb::StaleCommand {});
+            e.strata_stamp = Some(current);
+        }),
         Error::StoreNotMatch { requested, actual } => region(message, |e| {
             e.store_not_match = Some(errorpb::StoreNotMatch {
                 request_store_id: requested,

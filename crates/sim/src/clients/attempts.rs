@@ -283,6 +283,7 @@ fn needs_explanation(error: &Error) -> bool {
     match error {
         Error::NotLeader { .. }
         | Error::StaleCommand { .. }
+        | Error::StaleStamp { .. }
         | Error::ServerIsBusy { .. }
         | Error::ReadIndexNotReady { .. }
         | Error::DeadlineExceeded

@@ -3,11 +3,13 @@
 use std::time::Duration;
 
 use futures::FutureExt;
+use futures::channel::oneshot;
 use futures::future::RemoteHandle;
 use strata_client::{Options, RawClient};
 
 use super::Client;
 use super::attempts::Attempt;
+use super::calls::AttemptResult;
 use super::transport::Transport;
 use crate::cluster::Cluster;
 
@@ -46,6 +48,17 @@ impl SharedClient {
         let (task, handle) = caller(self.client.clone()).remote_handle();
         self.transport.port.spawn(Box::pin(task));
         handle
+    }
+
+    /// Holds the client's next request back, as a proxy might, and breaks its connection. The returned
+    /// future delivers the request.
+    ///
+    /// # Panics
+    /// The future panics if another request was held instead.
+    pub fn hold_next_request(&self) -> impl Future<Output = AttemptResult> + use<> {
+        let ((diversion, held), transport) = (oneshot::channel(), self.transport.clone());
+        *transport.diversion.lock().expect("no panic") = Some(diversion);
+        async move { transport.attempt(held.await.expect("a request")).await }
     }
 
     /// Returns the requests that the client has sent, in order.

@@ -3,7 +3,7 @@
 //! Each request on a stream travels as a call of its own, with the same faults as a unary call. If
 //! one of them loses its connection, the whole stream ends, which cancels the others.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use futures::channel::oneshot;
@@ -32,6 +32,8 @@ pub(super) struct Transport {
     /// Whether the client uses streams even for a single caller. The histories of enough callers to
     /// make it busy would take too long to check.
     pub is_busy: bool,
+    /// If set, the next request to a region goes here instead, and its connection breaks.
+    pub diversion: Arc<Mutex<Option<oneshot::Sender<Outgoing>>>>,
 }
 
 /// Cancels a call that is dropped before its timeout. After that, a store may not notice that the
@@ -64,6 +66,7 @@ impl Transport {
             client,
             port: cluster.executor.port(Process::RawClient(client)),
             is_busy: false,
+            diversion: Arc::default(),
         }
     }
 
@@ -126,6 +129,10 @@ impl Transport {
             timeout,
             is_streamed,
         };
+        if let Some(diversion) = self.diversion.lock().expect("no panic").take() {
+            drop(diversion.send(request));
+            return Err(Lost::Broken);
+        }
         match self.attempt(request).await {
             AttemptResult::Responded(response) => Ok(respond(Ok(response))),
             AttemptResult::Refused(error) | AttemptResult::Unknown(Some(error)) => {

@@ -137,6 +137,7 @@ fn header(context: Option<kvrpcpb::Context>) -> RequestHeader {
         region_id: context.region_id,
         peer: context.peer,
         epoch: context.region_epoch,
+        stamp: context.strata_stamp,
         ..RequestHeader::default()
     }
 }
@@ -172,6 +173,7 @@ pub(crate) fn region_error(error: Error, store: u64, is_streamed: bool) -> error
             wire.read_index_not_ready = Some(Default::default());
         }
         Error::StaleCommand { .. } => wire.stale_command = Some(Default::default()),
+        Error::StaleStamp { current } => wire.strata_stamp = Some(current),
         Error::DiskFull { .. } => wire.disk_full = Some(Default::default()),
         _ => {}
     }

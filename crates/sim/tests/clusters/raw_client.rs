@@ -3,7 +3,9 @@
 use futures::FutureExt;
 use futures::future::RemoteHandle;
 use strata_checker::history::Action;
-use strata_sim::{Crash, Fate, SharedClient};
+use strata_client::RawClient;
+use strata_raftstore::Error;
+use strata_sim::{AttemptResult, Crash, Fate, SharedClient};
 
 use crate::common::{SECOND, leader_at, move_leader, ms, started};
 
@@ -109,4 +111,64 @@ fn large_batch_stops_using_a_route_that_has_failed() {
             .count(),
         16
     );
+}
+
+#[test]
+fn lost_attempt_is_not_executed_after_its_call_has_succeeded() {
+    let write = |kind, client: RawClient| async move {
+        match kind {
+            "put" => client.put(b"k0", "old").await,
+            "delete" => client.delete(b"k0").await,
+            "batch" => client.batch_put(vec![("k0".into(), "old".into())], 0).await,
+            _ => client.delete_range(b"k0", b"k1").await,
+        }
+    };
+    for (seed, kind) in (74..).zip(["put", "delete", "batch", "range"]) {
+        for leads_again in [false, true] {
+            let mut cluster = started(3, seed);
+            let [client, other] = [(); 2].map(|()| SharedClient::connect(&mut cluster));
+            let _first = [put(&client, 0, "first"), put(&other, 1, "first")];
+            cluster.run_for(SECOND);
+
+            let late = client.hold_next_request();
+            let call = client.spawn(|client| write(kind, client));
+            cluster.run_for(SECOND);
+            assert_eq!(call.now_or_never(), Some(Ok(())));
+            if leads_again {
+                let leader = leader_at(&mut cluster, "k0");
+                move_leader(&mut cluster, "k0", leader % 3 + 1);
+                move_leader(&mut cluster, "k0", leader);
+            }
+            // The other client's stamp is revoked too, which its caller does not notice.
+            let newer = put(&other, 0, "new");
+            cluster.run_for(SECOND);
+            assert_eq!(newer.now_or_never(), Some(Ok(())));
+
+            let late = client.spawn(|_| late);
+            cluster.run_for(SECOND);
+            let result = late.now_or_never().expect("a response");
+            assert!(
+                matches!(result, AttemptResult::Refused(Error::StaleStamp { .. })),
+                "{kind}: {result:?}"
+            );
+            assert_eq!(cluster.get("k0"), Some("new".into()));
+            cluster.finish_clean();
+        }
+    }
+}
+
+#[test]
+fn only_the_first_write_to_a_leader_is_repeated_for_its_stamp() {
+    let mut cluster = started(3, 78);
+    let client = SharedClient::connect(&mut cluster);
+    let _warm = client.spawn(|client| async move { client.get(b"k0").await });
+    cluster.run_for(SECOND);
+    let first = client.attempts(&cluster).len();
+    for _ in 0..10 {
+        let call = put(&client, 0, "v");
+        cluster.run_for(ms(100));
+        assert_eq!(call.now_or_never(), Some(Ok(())));
+    }
+    assert_eq!(client.attempts(&cluster).len(), first + 11);
+    cluster.finish_clean();
 }

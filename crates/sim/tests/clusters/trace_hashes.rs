@@ -11,10 +11,10 @@ use strata_sim::{FaultKind, Mix, Scenario};
 
 /// Seeds of the default swarm with the hashes of their traces.
 const HASHES: [(u64, u64); 5] = [
-    (1, 0x80113966f8d3ba7a),
-    (2, 0x6efa67871c0ec172),
+    (1, 0x8632b9c5c4fdf2d7),
+    (2, 0x7eb5fc0ce0f8f050),
     (3, 0x82183eb1e753b8ee),
-    (5, 0x17889862b75b9d07),
+    (5, 0xffebaaf3ffbdf89a),
     (8, 0x8f63c1e6996ba130),
 ];
 

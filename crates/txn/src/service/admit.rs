@@ -140,6 +140,7 @@ impl TxnService {
                 peer: context.peer,
                 epoch: context.region_epoch,
                 term: context.term,
+                stamp: context.strata_stamp,
                 replica_read: false,
                 deadline,
             },
