@@ -3,9 +3,11 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
+use anyhow::Context;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
+use strata_tests::steps::backup;
 use strata_tests::{Cluster, eventually, eventually_sync};
 
 /// Returns a cluster with the HTTP API, in which node 1 leads the key `z`.
@@ -102,4 +104,31 @@ async fn client_that_finds_no_scheduler_makes_the_page_show_errors() {
     .await;
     await_graph(&cluster, "p99 latency", |value| value == "unknown").await;
     client.kill();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn wait_does_not_deny_a_commit_that_an_unfinished_one_holds_back() {
+    let (cluster, _) = &backup::node().await;
+    backup::ok(cluster, "http enable; txn put config/a old");
+    let get = |query: &str| cluster.page(1, &format!("/api/txn?{query}")).unwrap();
+    let version = eventually_sync("a scan", || {
+        let page: Value = serde_json::from_str(&get("prefix=config/").body)?;
+        anyhow::Ok(page["version"].as_str().context("no version")?.to_owned())
+    })
+    .await;
+    // The range ends with the locked key, so a page of one item can be read.
+    let wait = format!("prefix=config/&limit=1&after={version}&wait=1");
+    eventually_sync("a quiet wait", || {
+        let quiet = get(&wait);
+        (quiet.status == 304).then_some(()).ok_or(quiet)
+    })
+    .await;
+
+    backup::abandon(cluster, "config/z", 1, backup::Reached::Prewrite).await;
+    backup::ok(cluster, "txn put config/a new; txn put config/b new");
+    let changed = get(&wait);
+    assert!(
+        changed.status == 503 || changed.body.contains("new"),
+        "{changed:?}"
+    );
 }

@@ -6,7 +6,6 @@
 //! resumes from 15 skips the first two lines.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,7 +14,7 @@ use futures::{FutureExt, TryStreamExt};
 use serde::Serialize;
 use strata_client::txn::{TxnResult, Version, Watch, WatchEvent, WatchLimits, WatchOptions};
 use strata_client::{Scan, Timestamp, TxnClient, TxnError};
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 
 use super::Watches;
 use crate::budget::{MemoryBudget, Reservation, exhausted};
@@ -121,8 +120,8 @@ pub(super) struct Source {
 /// Whether the gateway runs a watch of the Rust client as a shared feed or as a catch-up. That
 /// decides the watch's memory budget, and how often it runs a round.
 pub(super) enum Role {
-    /// A feed, with the flag that shows whether its next round is queued.
-    Feed(Arc<AtomicBool>),
+    /// A feed, with the flag that shows whether it is at rest.
+    Feed(watch::Sender<bool>),
     /// A catch-up with its memory and the size of its buffer. It never idles, so that it ends soon.
     CatchUp(Arc<MemoryBudget>, usize),
 }
@@ -153,12 +152,9 @@ impl Batches {
             client,
             range,
         } = source;
-        let idles = matches!(role, Role::Feed(_));
-        let (budget, buffer_bytes, is_queued) = match role {
-            Role::Feed(is_queued) => (watches.budget.clone(), watches.buffer_bytes, is_queued),
-            Role::CatchUp(budget, bytes) => {
-                (budget, bytes.min(watches.buffer_bytes), Arc::default())
-            }
+        let (budget, buffer_bytes, is_at_rest) = match role {
+            Role::Feed(flag) => (watches.budget.clone(), watches.buffer_bytes, Some(flag)),
+            Role::CatchUp(budget, bytes) => (budget, bytes.min(watches.buffer_bytes), None),
         };
         let mut options = WatchOptions::default();
         options.since = Some(Timestamp::from_version(since));
@@ -166,8 +162,7 @@ impl Batches {
         let (first_round, signal) = oneshot::channel();
         let limits = Box::new(Limits {
             watches: watches.clone(),
-            idles,
-            is_queued,
+            is_at_rest,
             buffer: budget.reservation(),
             first_round: Some(first_round),
         });
@@ -299,8 +294,8 @@ pub(super) async fn version(client: &TxnClient, timestamp: Timestamp) -> Result<
 
 struct Limits {
     watches: Arc<Watches>,
-    idles: bool,
-    is_queued: Arc<AtomicBool>,
+    /// The flag of a feed. A catch-up has none, because it never idles.
+    is_at_rest: Option<watch::Sender<bool>>,
     buffer: Reservation,
     first_round: Option<oneshot::Sender<()>>,
 }
@@ -310,9 +305,9 @@ impl WatchLimits for Limits {
         if let Some(signal) = self.first_round.take() {
             let _ = signal.send(());
         }
-        match self.idles {
-            true => self.watches.idle_time(),
-            false => Duration::ZERO,
+        match self.is_at_rest {
+            Some(_) => self.watches.idle_time(),
+            None => Duration::ZERO,
         }
     }
 
@@ -321,11 +316,13 @@ impl WatchLimits for Limits {
     }
 
     fn next_woken_round(&mut self) -> BoxFuture<'_, ()> {
-        Box::pin(async {
-            self.is_queued.store(true, Relaxed);
-            self.watches.woken_rounds.wait().await;
-            self.is_queued.store(false, Relaxed);
-        })
+        self.watches.woken_rounds.wait().boxed()
+    }
+
+    fn set_at_rest(&mut self, is_at_rest: bool) {
+        if let Some(flag) = &self.is_at_rest {
+            flag.send_replace(is_at_rest);
+        }
     }
 
     fn resize(&mut self, bytes: usize) -> TxnResult<()> {
@@ -336,31 +333,6 @@ impl WatchLimits for Limits {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[tokio::test(start_paused = true)]
-    async fn feed_counts_as_queued_until_its_woken_round_may_run() {
-        let watches = Watches::new(0, Arc::new(|| false));
-        let is_queued = Arc::<AtomicBool>::default();
-        let mut limits = Limits {
-            watches: watches.clone(),
-            idles: true,
-            is_queued: is_queued.clone(),
-            buffer: watches.budget.reservation(),
-            first_round: None,
-        };
-        // A split has woken 1,000 other feeds first, whose rounds take five seconds.
-        let others = futures::future::join_all((0..1000).map(|_| watches.woken_rounds.wait()));
-        let meanwhile = async {
-            tokio::time::sleep(Duration::from_secs(3)).await;
-            assert!(is_queued.load(Relaxed));
-        };
-        let own = async {
-            tokio::time::sleep(Duration::from_secs(1)).await;
-            limits.next_woken_round().await;
-        };
-        tokio::join!(others, own, meanwhile);
-        assert!(!is_queued.load(Relaxed));
-    }
 
     #[test]
     fn watcher_within_a_batch_skips_earlier_lines_but_no_erasure() {

@@ -5,7 +5,7 @@
 
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -30,9 +30,9 @@ pub(crate) struct Feed {
     /// `changed_ts`. At first, this is the beginning of the feed. It moves back when a catch-up
     /// finds no change in the time before.
     pub(super) known_ts: Arc<AtomicU64>,
-    /// Whether a store has reported a change, and the round that would read it waits for its turn.
-    /// That can take seconds, because a split wakes every feed of its region. The ring is then behind.
-    pub(super) is_queued: Arc<AtomicBool>,
+    /// Whether the ring has every change that the feed knows of. It is false from a store's report until
+    /// that change is in the ring, which a lock, a frozen leader or a queue of rounds can delay.
+    pub(super) is_at_rest: watch::Receiver<bool>,
     /// Rises whenever a request begins or stops waiting for a change. The feed keeps running while
     /// this keeps rising, so that the next request can reuse it.
     pub(super) waits: AtomicU64,
@@ -42,16 +42,17 @@ impl Feed {
     pub(super) fn start(source: Source, share: Arc<Share>) -> Self {
         let (sender, ring) = watch::channel(Ring::default());
         let (known_ts, running) = (Arc::<AtomicU64>::default(), source.watches.running.clone());
+        let (flag, is_at_rest) = watch::channel(false);
         let feed = Self {
             ring,
             source: source.clone(),
             share,
             groups: Groups::default(),
             known_ts: known_ts.clone(),
-            is_queued: Arc::default(),
+            is_at_rest,
             waits: AtomicU64::new(0),
         };
-        let role = Role::Feed(feed.is_queued.clone());
+        let role = Role::Feed(flag);
         tokio::spawn(async move {
             let _running = running;
             tokio::select! {

@@ -72,10 +72,6 @@ impl Ring {
         self.batches.push_back(Arc::new(batch));
     }
 
-    pub(super) fn is_stalled(&self) -> bool {
-        self.batches.back().is_some_and(|batch| batch.is_stalled())
-    }
-
     /// Returns the number of the first batch that ends after `position`, or of the next one.
     pub(super) fn number_after(&self, position: u64) -> usize {
         self.first_number

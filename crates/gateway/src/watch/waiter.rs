@@ -7,6 +7,10 @@
 //! But a feed knows nothing of the time before it began. If the caller has version 90 and the feed
 //! began at 100, a change at 95 would go unnoticed. A catch-up therefore reads the time in between.
 //! If it finds no change, the feed remembers that, and the next request needs no catch-up.
+//!
+//! A feed can also lag. An unfinished commit on one key holds back the later commits on all others, and
+//! so does a frozen leader. A request therefore learns that nothing has changed only from a feed that is
+//! at rest. Otherwise it reads the range.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -14,7 +18,7 @@ use std::time::Duration;
 
 use strata_client::Scan;
 use strata_client::txn::Version;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::feed::Feed;
 use super::{Watches, catch_up};
@@ -27,6 +31,9 @@ const LINGER_TIME: Duration = Duration::from_secs(10);
 /// A feed normally keeps running for a while after its last waiting request. If a node has more
 /// feeds than this, a new one ends at once instead, so that unused feeds cannot pile up.
 const LINGERING_MAX: usize = 4096;
+/// How long after its deadline a request waits for its feed to come to rest. A routine round takes less,
+/// even if it waits for a frozen follower.
+const REST_TIME: Duration = Duration::from_secs(2);
 
 impl Watches {
     /// Returns the feed of a range, once it has begun.
@@ -60,16 +67,24 @@ impl Feed {
             biased;
             failure = async { later.await.ok()?.failure.clone() } => failure.map_or(Ok(true), Err),
             true = self.changed_earlier(position) => Ok(true),
-            () = sleep_until(deadline) => Ok(position < self.known_ts.load(Relaxed)
-                || self.is_queued.load(Relaxed)
-                || self.ring.borrow().is_stalled()
-                || (self.source.watches.is_cut_off)()),
+            is_at_rest = self.rests_after(deadline) => Ok(!is_at_rest
+                || position < self.known_ts.load(Relaxed)
+                || position < self.ring.borrow().changed_ts),
         };
         self.linger();
         match result {
             Err(problem) if problem.code == Code::Gone => Ok(true),
             result => result,
         }
+    }
+
+    /// Waits until the deadline, and returns whether the feed is at rest then, or soon afterwards.
+    async fn rests_after(&self, deadline: Instant) -> bool {
+        sleep_until(deadline).await;
+        let mut flag = self.is_at_rest.clone();
+        let rests = timeout(REST_TIME, flag.wait_for(|is_at_rest| *is_at_rest));
+        // No report reaches a node that is cut off.
+        !(self.source.watches.is_cut_off)() && matches!(rests.await, Ok(Ok(_)))
     }
 
     /// Returns whether the range may have changed between `position` and the beginning of the feed.

@@ -119,6 +119,10 @@ pub trait WatchLimits: Send + Sync {
     /// called after each round, and repeatedly while the watch is idle.
     fn idle_time(&mut self) -> Duration;
 
+    /// Reports whether the watch is *at rest*: it has delivered all that it has read, its last round
+    /// was complete and left nothing pending, and it is listening for the stores' reports.
+    fn set_at_rest(&mut self, _is_at_rest: bool) {}
+
     /// Reports the size of the buffer. An error ends the watch.
     fn resize(&mut self, bytes: usize) -> TxnResult<()>;
 }

@@ -66,13 +66,16 @@ impl Watcher {
             // than waking each on its own.
             let passed = now.as_nanos() % step.as_nanos().max(1);
             let tick_at = now + step - Duration::from_nanos(passed as u64);
+            set_at_rest(limits, is_idle);
             let timer = async {
                 sleep_until(backend, if is_last { round_at } else { tick_at }).await;
                 if is_last && let Some(limits) = limits {
                     limits.next_round().await;
                 }
             };
-            match self.held.wait(feed, timer).await {
+            let wake = self.held.wait(feed, timer).await;
+            set_at_rest(limits, false);
+            match wake {
                 Wake::Changed => feed.is_woken = true,
                 Wake::Failed => {}
                 Wake::Timeout if is_last => return,
@@ -116,6 +119,12 @@ impl Watcher {
 fn idle_time(limits: &mut Option<Box<dyn WatchLimits>>) -> Duration {
     let time = limits.as_mut().map(|limits| limits.idle_time());
     time.unwrap_or_default().min(JOURNAL_TIME / 2)
+}
+
+fn set_at_rest(limits: &mut Option<Box<dyn WatchLimits>>, is_at_rest: bool) {
+    if let Some(limits) = limits {
+        limits.set_at_rest(is_at_rest);
+    }
 }
 
 /// Sleeps until `time`. It starts no timer if that has passed, because even an expired timer takes
