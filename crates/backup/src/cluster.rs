@@ -16,6 +16,7 @@ use crate::{Error, Result, Space};
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// Clients of one cluster.
+#[derive(Clone)]
 pub(crate) struct Cluster {
     pub(crate) raw: RawClient,
     pub(crate) txn: TxnClient,

@@ -98,13 +98,7 @@ pub async fn create(
         TxnRanges::of(scope),
         format!("backup-{:016x}", options.archive_id),
     );
-    let at = match options.at {
-        None => {
-            blockers::earlier_time(&cluster, scope, keyspace.as_ref(), &*options.progress).await?
-        }
-        requested => requested,
-    };
-    let (erasures, hold) = if let Some(time) = at {
+    let (erasures, hold) = if let Some(time) = options.at {
         let time = time.resolve(cluster.txn.timestamp().await?).version();
         if options.allow_erased {
             erased = past::skip_erased(&cluster, &mut ranges, time, &*options.progress).await?;
@@ -124,7 +118,7 @@ pub async fn create(
     options.progress.begin(Stage::Reading, None);
     let (queue, pages) = mpsc::channel(QUEUED_PAGES_MAX);
     let mut copy = Copy {
-        cluster: &cluster,
+        cluster: cluster.clone(),
         scope,
         included: Included::new(&policy.keyspaces),
         timestamp: hold.timestamp,
@@ -137,16 +131,32 @@ pub async fn create(
         if options.at.is_some() && scope.is_whole() {
             past::omit_later_keyspaces(&cluster, &mut policy, hold.timestamp).await?;
         }
-        header.is_backdated = at != options.at;
         header.missing = ranges::merged(erased.iter().map(ranges::boundaries).collect());
         header.erased = erased;
         policy::record(&mut header, &policy);
-        let has_v1 = header.api_v1() == Version1Use::Transactional;
+        let spaces: &[Space] = match header.api_v1() {
+            Version1Use::Transactional => &[Space::TxnV1, Space::TxnV2],
+            _ => &[Space::TxnV2],
+        };
+        // A requested time must be exact, so its reads wait for every lock.
+        let omitted = match options.at {
+            None => {
+                blockers::find(
+                    &cluster,
+                    (spaces, scope),
+                    hold.timestamp,
+                    &*options.progress,
+                )
+                .await?
+            }
+            Some(_) => Vec::new(),
+        };
+        copy.cluster.txn = cluster.txn.clone().omitting(&omitted);
         let writer = tokio::task::spawn_blocking(move || write(output, header, pages));
-        if has_v1 {
-            copy.space(Space::TxnV1).await?;
+        for space in spaces {
+            copy.space(*space).await?;
         }
-        copy.space(Space::TxnV2).await?;
+        blockers::confirm(&cluster, &omitted, hold.timestamp).await?;
         if let Some(mut erasures) = copy.erasures.take() {
             erasures.check(&cluster).await?;
         }
@@ -229,7 +239,7 @@ pub(crate) async fn header(
 }
 
 struct Copy<'a> {
-    cluster: &'a Cluster,
+    cluster: Cluster,
     scope: Scope<'a>,
     included: Included,
     timestamp: Timestamp,
@@ -242,7 +252,7 @@ struct Copy<'a> {
 impl Copy<'_> {
     /// Copies a key space. Stops early if the writer thread has failed.
     async fn space(&mut self, space: Space) -> Result<()> {
-        let cluster = self.cluster;
+        let cluster = &self.cluster;
         let read = cluster.read((space, self.scope), self.timestamp, async |page| {
             let mut pairs = page.pairs;
             let bytes = pairs.iter().map(bytes_of).sum();

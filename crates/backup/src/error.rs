@@ -38,6 +38,16 @@ pub enum Error {
         "a range of transactional keys was deleted during the backup, so the snapshot may be incomplete: start the backup again"
     )]
     Erased,
+    /// The async commit with this start timestamp keeps its locks.
+    #[error(
+        "transaction {0} keeps keys locked, and may have committed: settle it with `strata txn abort {0}`, and back up again"
+    )]
+    AsyncCommit(u64),
+    /// The transaction with this start timestamp has committed after the backup had begun to omit it.
+    #[error(
+        "transaction {0} has committed during the backup, so the snapshot may hold only part of it: start the backup again"
+    )]
+    LateCommit(u64),
     /// The data of the requested time cannot be read. The message names the times that can.
     #[error("{0}")]
     Time(String),

@@ -3,6 +3,7 @@
 //! To block a command at a known point, a test stops reading the command's output or writing its
 //! input.
 
+mod abandoned;
 mod bad_input;
 mod create;
 mod dates;

@@ -6,7 +6,7 @@ use super::copies::{put_back, take_cold_copy, wait_printed};
 use super::*;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn abandoned_lock_is_reported_and_moves_a_backup_to_an_earlier_time() {
+async fn abandoned_lock_is_reported_until_it_is_aborted() {
     // The short life time makes locks old sooner. The hold keeps garbage collection from them.
     let options = ClusterOptions {
         nodes: 1,
@@ -24,48 +24,11 @@ async fn abandoned_lock_is_reported_and_moves_a_backup_to_an_earlier_time() {
     .await;
     commit(&client, b"site/before", "v").await;
     let holder = abandon(&cluster, "shop/", 2, Reached::Prewrite).await;
-    commit(&client, b"site/after", "v").await;
-    let younger = abandon(&cluster, "a/", 1, Reached::Prewrite).await;
-    load(&raw, RawSpace::RawV1, b"raw/after", "v", 0).await;
-
-    let directory = tempfile::tempdir().unwrap();
-    let (file, address) = (directory.path().join("archive"), cluster.address(1));
-    let create = ["backup", "create", text(&file)];
-    let flags = ["--endpoints", &address, "--timeout=0.3", "--format=json"];
-    let impatient = || strata(&[&create[..], &flags].concat(), b"");
-    let done = eventually_sync("a backup", || {
-        let done = impatient();
-        if done.code == 0 { Ok(done) } else { Err(done) }
-    })
-    .await;
-    let verify = || json(&cluster, &["backup", "verify", text(&file)], b"");
-    assert_eq!(verify()["backdated"], true);
-    for warning in ["without any later commit", &format!("txn abort {holder}")] {
-        assert!(done.stderr.contains(warning), "{done:?}");
-    }
-    let counts =
-        |summary: Value| ["txn_v1", "raw_v1"].map(|of| summary["spaces"][of]["keys"].clone());
-    assert_eq!(counts(serde_json::from_str(&done.stdout).unwrap()), [1, 1]);
-    let beside = json(&cluster, &[&create[..], &["--prefix=site/"]].concat(), b"");
-    assert_eq!(counts(beside), [2, 0]);
-    eventually_sync("a refusal to replace the newer archive", || {
-        let done = impatient();
-        assert_eq!(done.code, 3, "{done:?}");
-        done.stderr
-            .contains("holds later transactions")
-            .then_some(())
-            .ok_or(done)
-    })
-    .await;
-    assert_eq!(verify()["backdated"], false);
 
     cluster.wait_finding(1, "lock-old").await;
     let why = run(&cluster, &["why"], b"").stdout;
     assert!(why.contains(&holder) && why.contains("shop/0"), "{why}");
-    for holder in [&holder, &younger] {
-        run(&cluster, &["txn", "abort", holder], b"").expect(0);
-    }
-    assert_eq!(counts(json(&cluster, &create, b"")), [2, 1]);
+    run(&cluster, &["txn", "abort", &holder], b"").expect(0);
     cluster.wait_no_finding(1, "lock-old").await;
 }
 

@@ -90,7 +90,7 @@ impl<'a> Attempts<'a> {
         self.lock_deadline = (self.client.lock_timeout).map(|timeout| now.saturating_add(timeout));
         self.backoff = options.pause_min;
         self.failures = 0;
-        self.ignored_locks.clear();
+        self.ignored_locks.clone_from(&self.client.omitted);
     }
 
     pub(super) fn left(&self) -> Duration {

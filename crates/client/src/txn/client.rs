@@ -24,6 +24,8 @@ pub struct TxnClient {
     shared: Arc<Shared>,
     pub(super) api: ApiVersion,
     pub(super) lock_timeout: Option<Duration>,
+    /// The start timestamps of the transactions whose locks every read ignores.
+    pub(super) omitted: Vec<u64>,
 }
 
 struct Shared {
@@ -82,6 +84,7 @@ impl TxnClient {
             shared: Arc::new(shared),
             api: ApiVersion::default(),
             lock_timeout: None,
+            omitted: Vec::new(),
         }
     }
 

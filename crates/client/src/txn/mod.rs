@@ -67,6 +67,6 @@ pub use past::{HistoryLimit, PastRead, Time};
 pub(crate) use retries::Retries;
 pub use scan::Pages;
 pub use snapshot::{Item, Snapshot};
-pub use stuck::Ending;
+pub use stuck::{Ending, Undecided};
 pub use transaction::Transaction;
 pub use watch::{Watch, WatchEvent, WatchLimits, WatchOptions};

@@ -4,7 +4,7 @@ use super::attempts::Attempts;
 use super::keys::KeyRange;
 use super::resolve::is_pessimistic;
 use super::scan::Walk;
-use super::{TxnClient, TxnError, TxnResult};
+use super::{ApiVersion, TxnClient, TxnError, TxnResult};
 use crate::Timestamp;
 use crate::ranges::successor;
 use bytes::Bytes;
@@ -29,18 +29,29 @@ pub enum Ending {
     Committed(u64),
 }
 
+/// A transaction that keeps keys locked, and has neither committed nor been rolled back.
+#[derive(Debug, Clone)]
+pub struct Undecided {
+    /// The transaction's start timestamp.
+    pub start_ts: u64,
+    /// The key whose record will decide the outcome.
+    primary: Bytes,
+    api: ApiVersion,
+}
+
 impl TxnClient {
     /// Waits for the locks that block a read of a range at `timestamp`, for the operation timeout
-    /// in total. Returns the start timestamp of the oldest transaction that still blocks it.
+    /// in total. Returns the transactions that still block it, oldest first.
     ///
     /// # Errors
-    /// Same as [`Snapshot::scan`](super::Snapshot::scan).
-    pub async fn oldest_blocker(
+    /// Same as [`Snapshot::scan`](super::Snapshot::scan). An async commit that outlasts the wait causes
+    /// [`TxnError::Locked`], because it may have been acknowledged although its keys are still locked.
+    pub async fn undecided(
         &self,
         start: &[u8],
         end: &[u8],
         timestamp: Timestamp,
-    ) -> TxnResult<Option<u64>> {
+    ) -> TxnResult<Vec<Undecided>> {
         let (mut rest, version) = (Some(self.api.range(start, end)?), timestamp.version());
         // One lock stands for all that have the same transaction and primary key.
         let mut blockers = BTreeMap::new();
@@ -59,7 +70,7 @@ impl TxnClient {
             }
         }
         // The wait begins only now, so that every lock gets all of it.
-        let mut patience = Attempts::new(self);
+        let (mut patience, mut undecided) = (Attempts::new(self), Vec::new());
         for lock in blockers.into_values() {
             loop {
                 match Attempts::new(self)
@@ -71,12 +82,42 @@ impl TxnClient {
                     Ok(_) | Err(TxnError::Malformed(_)) => {}
                     Err(error) => return Err(error),
                 }
-                if patience.back_off(self.api.locked(&lock)).await.is_err() {
-                    return Ok(Some(lock.lock_version));
+                match patience.back_off(self.api.locked(&lock)).await {
+                    Ok(()) => {}
+                    Err(locked) if lock.use_async_commit => return Err(locked),
+                    Err(_) => {
+                        undecided.push(Undecided {
+                            start_ts: lock.lock_version,
+                            primary: lock.primary_lock,
+                            api: self.api,
+                        });
+                        break;
+                    }
                 }
             }
         }
-        Ok(None)
+        Ok(undecided)
+    }
+
+    /// Returns a client whose reads ignore the locks of these transactions.
+    ///
+    /// No commit can depend on a transaction that is still undecided, so such a snapshot is consistent.
+    /// But the transaction may commit during the reads, with an earlier timestamp, and they would then see
+    /// only some of its keys. Afterwards, call [`Self::has_committed`] for each one.
+    #[must_use]
+    pub fn omitting(mut self, transactions: &[Undecided]) -> Self {
+        self.omitted = transactions.iter().map(|one| one.start_ts).collect();
+        self
+    }
+
+    /// Returns whether a transaction has by now committed at or before `timestamp`.
+    ///
+    /// # Errors
+    /// Same as [`Snapshot::scan`](super::Snapshot::scan).
+    pub async fn has_committed(&self, txn: &Undecided, timestamp: Timestamp) -> TxnResult<bool> {
+        let client = self.clone().with_api_version(txn.api);
+        let committed = client.commit_version(&txn.primary, txn.start_ts).await?;
+        Ok((1..=timestamp.version()).contains(&committed))
     }
 
     /// Ends the transaction with the start timestamp `holder`, whatever its TTL, and removes its
@@ -123,16 +164,24 @@ impl TxnClient {
         let Some(refusal) = Attempts::new(self).send_to(primary, rollback).await?.error else {
             return Ok(None);
         };
+        match self.commit_version(primary, holder).await? {
+            0 => Err(self.api.error(&refusal)),
+            version => Ok(Some(version)),
+        }
+    }
+
+    /// Returns the timestamp at which a primary key has committed, or 0 if it has not.
+    async fn commit_version(&self, primary: &Bytes, holder: u64) -> TxnResult<u64> {
         let check = || CheckTxnStatusRequest {
             primary_key: primary.clone(),
             lock_ts: holder,
             ..Default::default()
         };
         let status = Attempts::new(self).send_to(primary, check).await?;
-        match status.commit_version {
-            0 => Err(self.api.error(&refusal)),
-            version => Ok(Some(version)),
-        }
+        let error = (status.error.as_ref())
+            .filter(|error| error.txn_not_found.is_none() && error.primary_mismatch.is_none());
+        self.api.check(error)?;
+        Ok(status.commit_version)
     }
 
     /// Returns the next locks of transactions that started by `max_version`, and advances `rest`

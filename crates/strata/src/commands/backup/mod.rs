@@ -255,14 +255,17 @@ async fn create(global: &Global, path: &Path, options: CreateOptions, bar: &Stag
         .is_some_and(OutputFile::is_temporary);
     let result = strata_backup::create(&client, options.clone(), output).await;
     let is_torn = match result {
-        Err(Error::Erased) => true,
+        Err(Error::Erased | Error::LateCommit(_)) => true,
         // The next attempt omits the deleted keyspace.
         Err(Error::NoKeyspace(_)) => options.selection.keyspace.is_none(),
         _ => false,
     };
     let summary = if is_torn && can_restart && options.at.is_none() {
         bar.clear();
-        bar.warn("a range or keyspace was deleted during the backup: starting again");
+        bar.warn(match result {
+            Err(Error::LateCommit(_)) => "an omitted transaction has committed: starting again",
+            _ => "a range or keyspace was deleted during the backup: starting again",
+        });
         // Use a new file, because the first attempt's thread may still be writing.
         let output;
         (destination, output) = Destination::open(path)?;
@@ -279,24 +282,7 @@ async fn create(global: &Global, path: &Path, options: CreateOptions, bar: &Stag
         result?
     };
     bar.clear();
-    if summary.header.is_backdated && can_restart && is_newer(path, &summary) {
-        return Err(Failure::error(format!(
-            "{} holds later transactions, and is kept: end the transaction, or back up to another file",
-            path.display()
-        )));
-    }
     destination.finish(global, &summary)
-}
-
-/// Returns whether a file is an archive of the same cluster, with a later snapshot.
-fn is_newer(path: &Path, than: &Summary) -> bool {
-    let reader = File::open(path)
-        .ok()
-        .and_then(|file| archive::Reader::new(file).ok());
-    reader.is_some_and(|reader| {
-        let header = reader.header();
-        header.cluster_id == than.header.cluster_id && header.timestamp > than.header.timestamp
-    })
 }
 
 async fn verified(input: File, bar: &Arc<StageBar>) -> Result<Summary, Failure> {
