@@ -18,7 +18,7 @@ from typing import Any
 from urllib.parse import urlencode, urlsplit
 
 Json = dict[str, Any]
-TRANSIENT = ("conflict", "unavailable", "unknown")
+TRANSIENT = ("conflict", "unavailable", "unknown", "disk-full", "quota")
 RETRY_SECONDS = 120
 
 

@@ -35,6 +35,10 @@ impl Wording {
 pub const DENIED: Wording = Wording(crate::PERMISSION_DENIED, "");
 /// A quota refuses a put.
 pub const QUOTA: Wording = Wording(crate::QUOTA_EXCEEDED, "");
+/// The disk of this store is too full for new values.
+pub const DISK_FULL: Wording = Wording("the disk of store ", " is nearly full");
+/// A TTL of this many seconds is too long.
+pub const TTL_TOO_LONG: Wording = Wording("a TTL of ", " s exceeds the limit of ");
 /// No keyspace has this name.
 pub const KEYSPACE_MISSING: Wording = Wording("keyspace ", " does not exist");
 /// The keyspace with this name or ID is disabled.

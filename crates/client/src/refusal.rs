@@ -12,6 +12,8 @@ pub enum Refusal {
     Denied,
     /// A quota is exceeded.
     Quota,
+    /// The disks are too full for new values.
+    DiskFull,
     /// API v1 holds raw keys, so its transactions are not available.
     ApiV1Raw,
     /// The keyspace does not exist, or is not enabled.
@@ -25,6 +27,8 @@ pub enum Refusal {
     /// An addition to a counter was refused, because the key's value is not an integer, or the sum
     /// would overflow.
     CannotAdd,
+    /// A TTL exceeds its limit.
+    TtlTooLong,
 }
 
 /// A store also reports these within a denial.
@@ -34,6 +38,7 @@ const CLOSED_KEYSPACE: [Wording; 2] = [KEYSPACE_DISABLED, KEYSPACE_DELETED];
 const MEANINGS: &[(Refusal, &[Wording])] = &[
     (Refusal::Denied, &[DENIED]),
     (Refusal::Quota, &[QUOTA]),
+    (Refusal::DiskFull, &[DISK_FULL]),
     (Refusal::ApiV1Raw, &[V1_IS_RAW, V1_HOLDS_RAW, RAW_BOUNDARY]),
     (
         Refusal::Gone,
@@ -52,6 +57,7 @@ const MEANINGS: &[(Refusal, &[Wording])] = &[
     (Refusal::OldCluster, &[OLD_NODE, NEEDS_LEVEL]),
     (Refusal::TooLarge, &[TOO_LARGE]),
     (Refusal::CannotAdd, &[CANNOT_ADD]),
+    (Refusal::TtlTooLong, &[TTL_TOO_LONG]),
 ];
 
 impl TxnError {
@@ -114,6 +120,11 @@ mod tests {
             ("timestamp 1 is too old for the GC safe point 2", Gone),
             ("this needs cluster level 9: upgrade all nodes", OldCluster),
             ("a key of 9 bytes exceeds the limit of 8", TooLarge),
+            (
+                "the disk of store 1 is nearly full: writes resume",
+                DiskFull,
+            ),
+            ("a TTL of 9 s exceeds the limit of 8 s", TtlTooLong),
         ] {
             assert_eq!(of(message), Some(refusal), "{message}");
         }

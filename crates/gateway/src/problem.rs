@@ -42,6 +42,7 @@ pub(crate) enum Code {
     Unavailable,
     Unknown,
     Quota,
+    DiskFull,
 }
 
 impl Code {
@@ -70,7 +71,7 @@ impl Code {
             Self::CheckFailed => StatusCode::PRECONDITION_FAILED,
             Self::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
             Self::Unknown => StatusCode::GATEWAY_TIMEOUT,
-            Self::Quota => StatusCode::INSUFFICIENT_STORAGE,
+            Self::Quota | Self::DiskFull => StatusCode::INSUFFICIENT_STORAGE,
         }
     }
 }
@@ -169,13 +170,16 @@ impl From<TxnError> for Problem {
             (TxnError::Unknown(_), _) => Code::Unknown,
             (_, Some(Refusal::Denied)) => Code::Denied,
             (_, Some(Refusal::Quota)) => Code::Quota,
+            (_, Some(Refusal::DiskFull)) => Code::DiskFull,
             (_, Some(Refusal::ApiV1Raw)) => Code::ApiV1Raw,
             (_, Some(Refusal::NoKeyspace)) => Code::NoKeyspace,
             (_, Some(Refusal::Gone)) => Code::Gone,
             (_, Some(Refusal::TooLarge)) => Code::TooLarge,
             (_, Some(Refusal::CannotAdd)) => Code::CannotAdd,
-            (TxnError::InvalidArgument(_) | TxnError::Refused(_), None) => Code::Invalid,
+            (TxnError::InvalidArgument(_), _) | (_, Some(Refusal::TtlTooLong)) => Code::Invalid,
             _ if error.is_conflict() => Code::Conflict,
+            // The gateway builds its calls itself, so any other refusal stems from the cluster's state,
+            // such as a damaged file. As a 400, no client would retry it, and no alert would count it.
             _ => Code::Unavailable,
         };
         code.because(error.to_string())
@@ -199,6 +203,24 @@ impl From<LockError> for Problem {
             LockError::Lost => Code::LockLost.because(detail),
             LockError::NotALock => Code::NotALock.because(detail),
             LockError::Txn(error) => error.into(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_fault_of_the_request_is_a_bad_request() {
+        for (message, status) in [
+            ("the disk of store 1 is nearly full", 507),
+            ("this node's data is damaged: 000012.sst", 503),
+            ("a reason that a later version adds", 503),
+            ("a TTL of 9 s exceeds the limit of 8 s", 400),
+        ] {
+            let problem = Problem::from(TxnError::Refused(message.into()));
+            assert_eq!(problem.status(), status, "{message}");
         }
     }
 }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use strata_proto::errorpb::WriteStamp;
 use strata_proto::metapb::{Peer, Region};
-use strata_proto::refusal::TOO_LARGE;
+use strata_proto::refusal::{DISK_FULL, TOO_LARGE, TTL_TOO_LONG};
 
 /// Free space of a disk that is nearly full.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -137,9 +137,9 @@ pub enum Error {
     /// Too many of the region's stores are short of disk space. Writes are refused, but reads, raw
     /// deletes and range deletions still work.
     #[error(
-        "the disk of store {store_id} is nearly full{}: writes resume when space is \
-         available; reads, raw deletes and `strata txn delete-range` still work",
-        .shortage.map_or(String::new(), |shortage| format!(" ({shortage})"))
+        "{}: writes resume when space is available; reads, raw deletes and \
+         `strata txn delete-range` still work",
+        DISK_FULL.about(.store_id, .shortage.map_or(String::new(), |shortage| format!(" ({shortage})")))
     )]
     DiskFull {
         /// A store that lacks space.
@@ -210,7 +210,7 @@ pub enum InvalidRequest {
     #[error("the command cannot belong to a session")]
     NotForSessions,
     /// The TTL is so long that the expiry time cannot be represented.
-    #[error("a TTL of {seconds} s exceeds the limit of {limit_seconds} s")]
+    #[error("{} s", TTL_TOO_LONG.about(.seconds, .limit_seconds))]
     TtlTooLong {
         /// The requested TTL.
         seconds: u64,

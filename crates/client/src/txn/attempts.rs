@@ -183,6 +183,7 @@ impl<'a> Attempts<'a> {
         let request = command.into_request(kvrpcpb::Context {
             api_version: api_version.into(),
             resolved_locks: self.ignored_locks.clone(),
+            disk_full_opt: self.client.disk_full.into(),
             ..crate::attempt::context(&route, self.client.backend().cluster_id())
         });
         let backend = self.client.backend();

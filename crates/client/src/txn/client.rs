@@ -14,6 +14,7 @@ use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use std::sync::Arc;
 use std::time::Duration;
+use strata_proto::kvrpcpb::DiskFullOpt;
 
 /// Runs transactions. Clones share connections, the region cache and one stream of timestamps.
 ///
@@ -26,6 +27,8 @@ pub struct TxnClient {
     pub(super) lock_timeout: Option<Duration>,
     /// The start timestamps of the transactions whose locks every read ignores.
     pub(super) omitted: Vec<u64>,
+    /// Whether transactions may lock and delete keys on a nearly full disk.
+    pub(super) disk_full: DiskFullOpt,
 }
 
 struct Shared {
@@ -85,6 +88,7 @@ impl TxnClient {
             api: ApiVersion::default(),
             lock_timeout: None,
             omitted: Vec::new(),
+            disk_full: DiskFullOpt::NotAllowedOnFull,
         }
     }
 

@@ -21,6 +21,7 @@ use super::lease_queue::is_place;
 use super::{Transaction, TxnClient, TxnError, TxnResult};
 use crate::Timestamp;
 use std::time::Duration;
+use strata_proto::kvrpcpb::DiskFullOpt;
 
 const TTL_MIN: Duration = Duration::from_secs(3);
 const TTL_MAX: Duration = Duration::from_secs(3600);
@@ -324,7 +325,11 @@ impl TxnClient {
             ttl: None,
             value: None,
         };
-        self.change_lease(change).await.map(drop)
+        // If a full disk refused the release, the lock would stay held long after there is space again.
+        // Acquisitions are refused meanwhile, so releases use little of the disk's reserve.
+        let mut client = self.clone();
+        client.disk_full = DiskFullOpt::AllowedOnAlmostFull;
+        client.change_lease(change).await.map(drop)
     }
 
     /// Returns who holds the lock at `key`, if anyone does.

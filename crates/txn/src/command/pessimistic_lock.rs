@@ -8,7 +8,7 @@ use strata_proto::kvrpcpb::{Assertion, Op, PessimisticLockRequest, PessimisticLo
 
 use super::ResponseSize;
 use crate::error::{Error, Result, already_exists, locked, shown, write_conflict};
-use crate::mvcc::{Batch, Lock, Reader, WriteKind};
+use crate::mvcc::{Batch, Growth, Lock, Reader, WriteKind};
 use crate::timestamp::{SafePoints, Timestamp};
 
 /// Locks all keys or none. If several keys are locked by others, the error names only the first.
@@ -26,7 +26,7 @@ pub(crate) fn pessimistic_lock(
         return Err(Error::too_old(start_ts, safe.txn));
     }
     let mut batch = Batch {
-        needs_space: true,
+        growth: Growth::Records,
         ..reader.batch()
     };
     let (mut response, mut size) = (

@@ -26,7 +26,7 @@ use strata_proto::kvrpcpb::{
 
 use crate::error::{Error, Result, already_exists, locked, shown, write_conflict};
 use crate::mvcc::{
-    Api, Batch, History, Lock, Reader, SHORT_VALUE_BYTES_MAX, TxnStatus, Write, WriteKind,
+    Api, Batch, Growth, History, Lock, Reader, SHORT_VALUE_BYTES_MAX, TxnStatus, Write, WriteKind,
 };
 use crate::timestamp::{SafePoints, Timestamp};
 
@@ -370,8 +370,13 @@ impl Staged {
             "the commit timestamp {computed:?} is below the floor {}",
             self.floor
         );
+        let has_put = self.keys.iter().any(|one| one.lock.kind == Op::Put);
         let mut batch = Batch {
-            needs_space: true,
+            growth: if has_put {
+                Growth::Values
+            } else {
+                Growth::Records
+            },
             ..Batch::new(api)
         };
         // If this attempt writes no locks, derive the commit timestamp from the request alone. A

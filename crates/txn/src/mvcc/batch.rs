@@ -20,9 +20,20 @@ pub(crate) struct Batch {
     /// The lowest timestamp of a new write record. GC has work in the region once the safe point
     /// reaches this timestamp.
     pub oldest_write_ts: Option<Timestamp>,
-    /// Whether the batch needs disk space, and is therefore refused on a nearly full disk. False
-    /// for batches that only finish transactions or remove data.
-    pub needs_space: bool,
+    /// What the batch adds, which decides whether a nearly full disk refuses it.
+    pub growth: Growth,
+}
+
+/// What a batch adds to a disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Growth {
+    /// The batch only finishes transactions or removes data, and is never refused.
+    None,
+    /// Locks and deletions. They are refused unless the client asks to use the disk's reserve, as it
+    /// does to release an application's lock.
+    Records,
+    /// New values, which are always refused.
+    Values,
 }
 
 impl Batch {
@@ -34,7 +45,7 @@ impl Batch {
             adds_locks: false,
             unlocked: Vec::new(),
             oldest_write_ts: None,
-            needs_space: false,
+            growth: Growth::None,
         }
     }
 

@@ -15,7 +15,7 @@ mod reader;
 mod scanner;
 mod write;
 
-pub(crate) use batch::Batch;
+pub(crate) use batch::{Batch, Growth};
 pub(crate) use lock::{Lock, ReadAt, Visibility, is_expired};
 pub(crate) use reader::{History, Reader, Span, TxnStatus, split_timestamp, user_key};
 pub(crate) use scanner::scan_versions;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use strata_access::Grants;
 use strata_keys::{memcomparable, range_contains};
-use strata_proto::kvrpcpb::{ApiVersion, Context, IsolationLevel};
+use strata_proto::kvrpcpb::{ApiVersion, Context, DiskFullOpt, IsolationLevel};
 use strata_proto::metapb::Region;
 use strata_proto::refusal::{V1_HOLDS_RAW, V1_IS_RAW};
 use strata_proto::stratapb::Version1Use;
@@ -50,6 +50,8 @@ pub(crate) struct Target {
     pub call: Call,
     /// The grants that limit which keys the caller may use, or `None` if there is no limit.
     pub grants: Option<Grants>,
+    /// Whether the caller asks to lock and delete keys even on a nearly full disk.
+    pub may_use_reserve: bool,
     /// The read options, without a timestamp.
     pub read: ReadAt,
 }
@@ -66,6 +68,7 @@ impl Target {
             api,
             call: Call::Unary,
             grants: None,
+            may_use_reserve: false,
             read: ReadAt::default(),
         }
     }
@@ -147,6 +150,7 @@ impl TxnService {
             api,
             call: Call::Unary,
             grants: None,
+            may_use_reserve: context.disk_full_opt() != DiskFullOpt::NotAllowedOnFull,
             read: ReadAt {
                 ts: Timestamp::ZERO,
                 ignores_locks,

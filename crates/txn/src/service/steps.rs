@@ -16,7 +16,7 @@ use super::{Target, TxnService};
 use crate::concurrency::{Entered, Latch, Scope};
 use crate::error::{Error, Result};
 use crate::host::{Wait, waiting, within};
-use crate::mvcc::{Api, Batch, Reader};
+use crate::mvcc::{Api, Batch, Growth, Reader};
 use crate::timestamp::SafePoints;
 
 /// A command with at most this many keys is first tried on the calling thread. The limit is low,
@@ -240,9 +240,14 @@ impl TxnService {
             adds_locks,
             unlocked,
             oldest_write_ts,
-            needs_space,
+            growth,
             ..
         } = batch;
+        let needs_space = match growth {
+            Growth::None => false,
+            Growth::Records => !target.may_use_reserve,
+            Growth::Values => true,
+        };
         let request = Request {
             header: RequestHeader {
                 epoch: epoch.filter(|_| !planted!(ChangesInAnotherVersion)),

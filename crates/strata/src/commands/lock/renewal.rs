@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use strata_client::TxnError;
 use strata_client::txn::LockError;
+use strata_client::{Refusal, TxnError};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 /// The pause between attempts to acquire or renew the lock.
@@ -35,12 +35,16 @@ pub async fn renew_until_lost<F: Future<Output = Result<(), LockError>>>(
     }
 }
 
+/// Returns whether a later attempt may succeed. That includes a lack of space, which an operator may
+/// end before the lock expires.
 pub fn is_transient(error: &LockError) -> bool {
     let LockError::Txn(error) = error else {
         return false;
     };
-    error.refusal().is_none()
-        && !matches!(error, TxnError::Refused(_) | TxnError::InvalidArgument(_))
+    match error.refusal() {
+        Some(refusal) => matches!(refusal, Refusal::DiskFull | Refusal::Quota),
+        None => !matches!(error, TxnError::Refused(_) | TxnError::InvalidArgument(_)),
+    }
 }
 
 #[cfg(test)]
@@ -89,6 +93,18 @@ mod tests {
         assert_eq!((calls, lost), (vec![500, 850, 1_350], 2_850));
         let (calls, lost, _) = run(3_000, vec![failed; 10]).await;
         assert_eq!((calls, lost), (vec![500, 850, 1_200, 1_550, 1_900], 2_000));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn renewal_outlasts_a_lack_of_space_but_no_revoked_grant() {
+        for (message, expected) in [
+            ("the disk of store 1 is nearly full", vec![500, 850, 1_350]),
+            ("quota exceeded: keyspace shop", vec![500, 850, 1_350]),
+            ("permission denied: no grant", vec![500]),
+        ] {
+            let refused = Err(LockError::Txn(TxnError::Refused(message.into())));
+            assert_eq!(run(3_000, vec![refused, Ok(())]).await.0, expected);
+        }
     }
 
     #[tokio::test(start_paused = true)]
