@@ -195,6 +195,8 @@ pub enum ReadCommand {
         space: RawSpace,
         /// The keys as the client sent them.
         keys: Vec<Bytes>,
+        /// Whether the response is [`RegionResponse::PairsWithTtls`] instead.
+        with_ttls: bool,
     },
     /// Reads the pairs in a range, in order. Response: [`RegionResponse::Pairs`].
     Scan {
@@ -264,6 +266,8 @@ pub enum RegionResponse {
     Ttl(Option<u64>),
     /// Key-value pairs, with the keys in the form that clients use.
     Pairs(Vec<(Bytes, Bytes)>),
+    /// The same, and the remaining TTL of each pair.
+    PairsWithTtls(Vec<(Bytes, Bytes)>, Vec<u64>),
     /// Pairs with their expiry times, and the key at which the range continues.
     Page(DumpPage),
     /// Checksum of the visible pairs.
@@ -297,6 +301,7 @@ impl fmt::Debug for RegionResponse {
             RegionResponse::Value(value) => f.debug_tuple("Value").field(value).finish(),
             RegionResponse::Ttl(seconds) => f.debug_tuple("Ttl").field(seconds).finish(),
             RegionResponse::Pairs(pairs) => f.debug_tuple("Pairs").field(pairs).finish(),
+            RegionResponse::PairsWithTtls(pairs, ttls) => (pairs, ttls).fmt(f),
             RegionResponse::Page(page) => page.fmt(f),
             RegionResponse::Checksum {
                 crc64,

@@ -131,6 +131,8 @@ struct Reader<'a, V> {
 struct Pairs {
     copies: Copies,
     found: Vec<(Bytes, Bytes)>,
+    /// The TTL of each pair, if the read asks for them.
+    ttls: Option<Vec<u64>>,
     bytes: usize,
     /// Whether a pair exceeded the response size limit. If so, the read returns no pairs at all.
     overflowed: bool,
@@ -149,7 +151,10 @@ impl Pairs {
     }
 
     fn into_response(self) -> Option<RegionResponse> {
-        (!self.overflowed).then_some(RegionResponse::Pairs(self.found))
+        (!self.overflowed).then_some(match self.ttls {
+            None => RegionResponse::Pairs(self.found),
+            Some(ttls) => RegionResponse::PairsWithTtls(self.found, ttls),
+        })
     }
 }
 
@@ -173,7 +178,14 @@ impl<V: ReadView> Reader<'_, V> {
                 let page = dump(self.view, self.region, *space, (start, end))?;
                 return Ok(Some(RegionResponse::Page(page)));
             }
-            ReadCommand::BatchGet { space, keys } => self.batch_get(*space, keys, &mut pairs)?,
+            ReadCommand::BatchGet {
+                space,
+                keys,
+                with_ttls,
+            } => {
+                pairs.ttls = with_ttls.then(Vec::new);
+                self.batch_get(*space, keys, &mut pairs)?;
+            }
             ReadCommand::Scan {
                 space,
                 start,
@@ -224,10 +236,14 @@ impl<V: ReadView> Reader<'_, V> {
         pairs: &mut Pairs,
     ) -> Result<(), ReadError> {
         for key in keys {
-            if let Some((value, _)) = self.get(space, key)?
-                && pairs.push(key.clone(), value, self.bytes_max).is_break()
-            {
+            let Some((value, ttl)) = self.get(space, key)? else {
+                continue;
+            };
+            if pairs.push(key.clone(), value, self.bytes_max).is_break() {
                 break;
+            }
+            if let Some(ttls) = &mut pairs.ttls {
+                ttls.push(ttl);
             }
         }
         Ok(())

@@ -117,7 +117,11 @@ fn empty_key_is_served_only_by_the_leader_of_the_first_region() {
             ),
             (ReadCommand::Ttl { space, key }, RegionResponse::Ttl(None)),
             (
-                ReadCommand::BatchGet { space, keys },
+                ReadCommand::BatchGet {
+                    space,
+                    keys,
+                    with_ttls: false,
+                },
                 RegionResponse::Pairs(vec![]),
             ),
         ]
@@ -420,6 +424,7 @@ fn oversized_response_is_refused_instead_of_truncated() {
     let batch_get = |keys: &[&str]| ReadCommand::BatchGet {
         space: RawSpace::RawV1,
         keys: keys.iter().map(|key| bytes(key)).collect(),
+        with_ttls: false,
     };
     let many = ["ax"; 100].into_iter().chain(["a", "b", "c"]);
     let many: Vec<&str> = many.collect();

@@ -163,7 +163,7 @@ impl TikvService {
 
 fn response_bytes(response: &RegionResponse) -> usize {
     match response {
-        RegionResponse::Pairs(pairs) => pairs
+        RegionResponse::Pairs(pairs) | RegionResponse::PairsWithTtls(pairs, _) => pairs
             .iter()
             .map(|(key, value)| key.len() + value.len())
             .sum(),

@@ -67,9 +67,11 @@ macro_rules! common {
 
         fn error_response(refusal: Refusal) -> $response {
             let (region_error, $pairs) = refusal.into_pairs();
+            #[allow(clippy::needless_update)]
             $response {
                 region_error,
                 $pairs,
+                ..Default::default()
             }
         }
     };
@@ -159,13 +161,22 @@ impl RawCall for RawBatchGetRequest {
         let space = convert::space(self.context.as_ref(), &self.cf)?;
         let mut keys = self.keys;
         keys.retain(|key| convert::can_exist(space, key, max_key_bytes));
-        read(ReadCommand::BatchGet { space, keys })
+        read(ReadCommand::BatchGet {
+            space,
+            keys,
+            with_ttls: self.strata_need_ttl,
+        })
     }
 
     fn response(response: RegionResponse) -> Result<RawBatchGetResponse, Refusal> {
+        let (pairs, strata_ttls) = match response {
+            RegionResponse::PairsWithTtls(found, ttls) => (convert::pairs(found), ttls),
+            other => (pairs(other)?, Vec::new()),
+        };
         Ok(RawBatchGetResponse {
-            pairs: pairs(response)?,
-            ..Default::default()
+            region_error: None,
+            pairs,
+            strata_ttls,
         })
     }
 }

@@ -142,7 +142,11 @@ impl ClientOperation {
                     ttl_seconds: 0,
                 }))
             }
-            Self::BatchGet(keys) => RequestBody::Read(ReadCommand::BatchGet { space, keys }),
+            Self::BatchGet(keys) => RequestBody::Read(ReadCommand::BatchGet {
+                space,
+                keys,
+                with_ttls: false,
+            }),
             Self::BatchPut(pairs) => {
                 let mutations = pairs.into_iter();
                 write(
