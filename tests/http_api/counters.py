@@ -24,6 +24,24 @@ def ttl_of(api: Client, key: str) -> int:
     return int(eventually(ask))
 
 
+def test_value_has_the_ttl_of_its_own_write(api: Client) -> None:
+    def write() -> None:
+        for _ in range(100):
+            api.expect(204, "PUT", f"kv/{api.prefix}?ttl=3600", b"expiring")
+            api.expect(204, "PUT", f"kv/{api.prefix}", b"permanent")
+
+    api.expect(204, "PUT", f"kv/{api.prefix}", b"permanent")
+    with ThreadPoolExecutor(1) as pool, closing(api.connect()) as connection:
+        writing = pool.submit(write)
+        while not writing.done():
+            connection.request("GET", api.path(f"kv/{api.prefix}?with_ttl=true"))
+            response = connection.getresponse()
+            value = response.read()
+            if response.status != 503:
+                equal(value, b"permanent" if response.headers["Strata-TTL"] == "0" else b"expiring")
+        writing.result()
+
+
 def test_concurrent_adds_return_each_sum_once(api: Client) -> None:
     def count(number: int) -> list[int]:
         node = replace(api, urls=[api.urls[number % len(api.urls)]])

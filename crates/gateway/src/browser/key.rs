@@ -32,8 +32,9 @@ async fn read_raw(call: &Call<'_>, place: &Place) -> Result<Shown> {
     if !place.at.is_empty() {
         return Err(Code::Invalid.because("raw keys have no earlier versions"));
     }
-    let mut shown = Shown::of(kv::value(call).await?);
-    shown.ttl = Some(kv::ttl(call).await?);
+    let (value, seconds) = kv::value_with_ttl(call).await?;
+    let mut shown = Shown::of(value);
+    shown.ttl = Some(seconds);
     Ok(shown)
 }
 

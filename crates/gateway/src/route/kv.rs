@@ -16,26 +16,29 @@ use crate::problem::{Code, Member, Result};
 use crate::query::invalid;
 
 pub(super) async fn get(call: &Call<'_>) -> Result<Response> {
-    let with_ttl = call.query.flag("with_ttl")?;
-    let mut response = call.value(&value(call).await?)?;
-    // Finding the TTL takes a second read, so it is returned only on request.
-    if with_ttl {
-        let seconds = Box::pin(ttl(call)).await?;
+    if call.query.flag("with_ttl")? {
+        let (value, seconds) = Box::pin(value_with_ttl(call)).await?;
+        let mut response = call.value(&value)?;
         response.headers_mut().insert("strata-ttl", seconds.into());
+        return Ok(response);
     }
-    Ok(response)
-}
-
-pub(crate) async fn value(call: &Call<'_>) -> Result<Bytes> {
     let client = call.clients().await?.raw;
     let value = call.gateway.gets.run(client.get(&call.key)).await??;
-    value.ok_or_else(absent)
+    call.value(&value.ok_or_else(absent)?)
 }
 
-/// Returns the seconds until the key expires, or 0 if it never does.
-pub(crate) async fn ttl(call: &Call<'_>) -> Result<u64> {
+/// Returns the key's value, and the seconds until that expires, or 0 if it never does.
+pub(crate) async fn value_with_ttl(call: &Call<'_>) -> Result<(Bytes, u64)> {
     let client = call.clients().await?.raw;
-    client.ttl(&call.key).await?.ok_or_else(absent)
+    let read = client.batch_get_with_ttl(vec![call.key.clone()]);
+    let (_, value, seconds) = call
+        .gateway
+        .gets
+        .run(read)
+        .await??
+        .pop()
+        .ok_or_else(absent)?;
+    Ok((value, seconds))
 }
 
 /// Returns a hint for a 404 if the key exists as the other kind: as a transactional key instead of

@@ -1,6 +1,6 @@
 //! `strata kv export`: scans a range page by page, and writes each pair with its TTL as a row.
 //!
-//! Scans do not return TTLs, so each key's TTL is read separately, several at a time. A key that
+//! Scans do not return TTLs, so a scan lists the keys, and a batch get reads each value with its TTL. A key that
 //! expires or is deleted between the scan and that read is omitted. A page is consistent within
 //! each region, but the export as a whole is not. The output file appears only when it is complete
 //! (`output_file`).
@@ -23,7 +23,6 @@ use std::time::Duration;
 use strata_backup::Space::{RawV2, TxnV1, TxnV2};
 use strata_client::txn::Snapshot;
 use strata_client::{RawClient, Scan};
-use tokio::task::JoinSet;
 
 /// Row limit for the first page, when the row size is not known yet.
 const PAGE_ROWS_FIRST: usize = 64;
@@ -32,8 +31,6 @@ const PAGE_ROWS_MAX: usize = 1024;
 /// Target size of a scanned page, in bytes. The row limit for each page is estimated from the row
 /// sizes in the previous page.
 const PAGE_BYTES: usize = 4 << 20;
-/// Maximum number of concurrent TTL requests.
-const TTL_REQUESTS_MAX: usize = 64;
 
 /// Exports a range.
 pub async fn run(global: &Global, space: Space<'_>, args: &ExportArgs) -> Outcome {
@@ -100,12 +97,13 @@ async fn write_rows(
     target.write(rows::header(row_format).as_bytes())?;
     let bar = progress::bar(None);
     let (mut next, mut count, mut formulas) = (range.start.clone(), 0u64, 0u64);
-    let mut limit = PAGE_ROWS_FIRST;
+    let (mut limit, with_ttls) = (PAGE_ROWS_FIRST, !args.without_ttl && !space.is_txn);
     loop {
         let scan = Scan {
             start: next.clone(),
             end: range.end.clone(),
             limit: Some(limit),
+            keys_only: with_ttls,
             ..Scan::default()
         };
         let page = match &snapshot {
@@ -113,18 +111,18 @@ async fn write_rows(
             None => connection.raw.scan(scan).await?,
         };
         let full = page.len() == limit;
-        limit = page_rows(&page);
         if let Some((last, _)) = page.last() {
             next = [last, &b"\0"[..]].concat().into();
         }
-        let ttls = if args.without_ttl || space.is_txn {
-            page.iter().map(|_| Some(0)).collect()
+        let page = if with_ttls {
+            let keys = page.into_iter().map(|(key, _)| key).collect();
+            connection.raw.batch_get_with_ttl(keys).await?
         } else {
-            times_to_live(&connection.raw, &page).await?
+            Vec::from_iter(page.into_iter().map(|(key, value)| (key, value, 0)))
         };
+        limit = page_rows(&page);
         let mut lines = String::new();
-        for ((key, value), ttl) in page.into_iter().zip(ttls) {
-            let Some(ttl_seconds) = ttl else { continue };
+        for (key, value, ttl_seconds) in page {
             let mut row = Row {
                 key,
                 value,
@@ -189,38 +187,13 @@ async fn warn_of_other_data(global: &Global, client: &RawClient) {
 }
 
 /// Returns the row limit for the next page, estimated from the size of the rows in `page`.
-fn page_rows(page: &[(Bytes, Bytes)]) -> usize {
+fn page_rows(page: &[(Bytes, Bytes, u64)]) -> usize {
     let bytes: usize = page
         .iter()
-        .map(|(key, value)| key.len() + value.len())
+        .map(|(key, value, _)| key.len() + value.len())
         .sum();
     let row_bytes = (bytes / page.len().max(1)).max(1);
     (PAGE_BYTES / row_bytes).clamp(1, PAGE_ROWS_MAX)
-}
-
-/// Returns the TTL in seconds of each key in the page. The TTL is 0 for a key that never expires,
-/// and `None` for a key that no longer exists.
-async fn times_to_live(
-    client: &RawClient,
-    page: &[(Bytes, Bytes)],
-) -> Result<Vec<Option<u64>>, Failure> {
-    let mut found = vec![None; page.len()];
-    let mut running = JoinSet::new();
-    let mut waiting = page.iter().enumerate();
-    loop {
-        while running.len() < TTL_REQUESTS_MAX {
-            let Some((index, (key, _))) = waiting.next() else {
-                break;
-            };
-            let (client, key) = (client.clone(), key.clone());
-            running.spawn(async move { (index, client.ttl(&key).await) });
-        }
-        match running.join_next().await {
-            None => return Ok(found),
-            Some(Ok((index, ttl))) => found[index] = ttl?,
-            Some(Err(error)) => std::panic::resume_unwind(error.into_panic()),
-        }
-    }
 }
 
 /// The destination of the rows.
@@ -325,7 +298,7 @@ mod tests {
 
     #[test]
     fn larger_rows_reduce_the_page_row_limit() {
-        let page = |bytes: usize| vec![(Bytes::from_static(b"k"), vec![0; bytes].into()); 4];
+        let page = |bytes: usize| vec![(Bytes::from_static(b"k"), vec![0; bytes].into(), 0); 4];
         assert_eq!(page_rows(&page(100)), PAGE_ROWS_MAX);
         assert_eq!(page_rows(&page((1 << 20) - 1)), 4);
         assert_eq!(page_rows(&page(PAGE_BYTES * 2)), 1);
