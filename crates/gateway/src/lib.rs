@@ -46,6 +46,7 @@ use budget::MemoryBudget;
 use clients::Users;
 use problem::{Code, Result};
 use reaper::Reaper;
+use route::history::HistoryTurns;
 use slot::{Slot, WAITERS_MAX};
 use turns::Turns;
 use watch::Watches;
@@ -92,6 +93,7 @@ pub struct Gateway {
     scans: Turns,
     /// Separate from `scans`, so that short reads do not wait for long ones.
     gets: Turns,
+    histories: HistoryTurns,
     watches: Arc<Watches>,
     reaper: Arc<Reaper>,
     summaries: route::Summaries,
@@ -108,6 +110,7 @@ impl Gateway {
             waiters_reads: Turns::new(WAITERS_READS_MAX),
             scans: Turns::within(settings.memory_bytes),
             gets: Turns::within(settings.memory_bytes),
+            histories: HistoryTurns::within(settings.memory_bytes),
             watches: Watches::new(settings.memory_bytes / 2, settings.is_cut_off.clone()),
             reaper: Reaper::new(settings.memory_bytes / 8),
             summaries: route::Summaries::default(),

@@ -6,7 +6,7 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::timeout;
 
 use crate::problem::{Code, Result};
@@ -30,13 +30,20 @@ impl Turns {
         Self::new(memory_bytes.div_ceil(RESULT_BYTES))
     }
 
-    /// Runs a read. The limits on requests and watchers bound the queue.
+    /// Waits for a turn, which lasts until it is dropped. The limits on requests and watchers bound the
+    /// queue.
+    pub(crate) async fn take(&self) -> Result<SemaphorePermit<'_>> {
+        match timeout(WAIT_TIME_MAX, self.0.acquire()).await {
+            Ok(turn) => Ok(turn.expect("the semaphore is never closed")),
+            Err(_) => {
+                Err(Code::Unavailable.because("the node is serving too many reads: try again"))
+            }
+        }
+    }
+
+    /// Runs a read in a turn of at most [`TURN_TIME`].
     pub(crate) async fn run<T>(&self, read: impl Future<Output = T>) -> Result<T> {
-        let turn = timeout(WAIT_TIME_MAX, self.0.acquire())
-            .await
-            .map_err(|_| {
-                Code::Unavailable.because("the node is serving too many reads: try again")
-            })?;
+        let turn = self.take().await?;
         let mut read = pin!(read);
         if let Ok(result) = timeout(TURN_TIME, &mut read).await {
             return Ok(result);

@@ -8,7 +8,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
 use strata_tests::steps::backup;
-use strata_tests::{Cluster, eventually, eventually_sync};
+use strata_tests::{Cluster, ClusterOptions, eventually, eventually_sync};
 
 /// Returns a cluster with the HTTP API, in which node 1 leads the key `z`.
 async fn cluster() -> Cluster {
@@ -109,7 +109,7 @@ async fn client_that_finds_no_scheduler_makes_the_page_show_errors() {
 #[tokio::test(flavor = "multi_thread")]
 async fn wait_does_not_deny_a_commit_that_an_unfinished_one_holds_back() {
     let (cluster, _) = &backup::node().await;
-    backup::ok(cluster, "http enable; txn put config/a old");
+    backup::ok(cluster, "cluster set http-api on; txn put config/a old");
     let get = |query: &str| cluster.page(1, &format!("/api/txn?{query}")).unwrap();
     let version = eventually_sync("a scan", || {
         let page: Value = serde_json::from_str(&get("prefix=config/").body)?;
@@ -131,4 +131,35 @@ async fn wait_does_not_deny_a_commit_that_an_unfinished_one_holds_back() {
         changed.status == 503 || changed.body.contains("new"),
         "{changed:?}"
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn blocked_histories_leave_memory_for_other_requests() {
+    let options = ClusterOptions {
+        nodes: 1,
+        ..ClusterOptions::default()
+    };
+    let options = options.with("STRATA_SERVER_MEMORY_LIMIT", "256MiB");
+    let cluster = &Cluster::start_with(options.stable()).await;
+    backup::ok(cluster, "cluster set http-api on; txn put a 1");
+    let status = |path: &str| cluster.page(1, path).unwrap().status;
+    eventually_sync("the API", || {
+        (status("/api/txn/a") == 200).then_some(()).ok_or(())
+    })
+    .await;
+
+    // Four of these would take the API's 16 MiB.
+    backup::abandon(cluster, "b/", 1, backup::Reached::Prewrite).await;
+    let _blocked = [(); 8].map(|()| {
+        let mut stream = TcpStream::connect(cluster.address(1)).unwrap();
+        write!(
+            stream,
+            "GET /api/history?prefix=b/ HTTP/1.1\r\nhost: localhost\r\n\r\n"
+        )
+        .unwrap();
+        stream
+    });
+    for _ in 0..50 {
+        assert_eq!(["/api/txn/a", "/api/history/a"].map(status), [200; 2]);
+    }
 }

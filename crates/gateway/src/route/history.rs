@@ -18,10 +18,31 @@ use crate::document::Document;
 use crate::json::{Data, Text};
 use crate::problem::Result;
 use crate::query::Query;
+use crate::turns::Turns;
 
 /// The memory that is reserved while the Rust client lists a history. It covers one response from a
 /// store, the listed commits, and the number of deletions of each commit.
 const READ_BYTES: usize = 4 << 20;
+
+/// Limits the histories in progress.
+///
+/// Each one holds its memory until it ends, which can take many seconds. A few of them would exhaust the
+/// budget, and even a put of one byte would be refused. Together they therefore get half of it, and the
+/// others wait. Those of prefixes are the slow ones, so they leave one turn to those of keys.
+pub(crate) struct HistoryTurns {
+    all: Turns,
+    prefixes: Turns,
+}
+
+impl HistoryTurns {
+    pub(crate) fn within(memory_bytes: usize) -> Self {
+        let count = (memory_bytes / 2 / READ_BYTES).max(1);
+        Self {
+            all: Turns::new(count),
+            prefixes: Turns::new((count - 1).max(1)),
+        }
+    }
+}
 
 /// One page of a history, newest first.
 #[derive(Serialize)]
@@ -96,8 +117,12 @@ pub(crate) async fn read(call: &Call<'_>, limit: usize) -> Result<History> {
         Some(at) => Box::pin(at.convert(&client)).await?,
         None => Time::Ago(Duration::ZERO),
     };
-    // The limit on concurrent scans does not bound this request's memory, because a long scan of a
-    // prefix stops counting against that limit. So reserve the memory from the budget.
+    let turns = &call.gateway.histories;
+    let _prefix_turn = match call.key.is_empty() {
+        true => Some(turns.prefixes.take().await?),
+        false => None,
+    };
+    let _turn = turns.all.take().await?;
     let mut reservation = call.gateway.budget.reservation();
     reservation.resize(READ_BYTES)?;
     let keys = call.query.bytes("prefix").unwrap_or(call.key.clone());
@@ -107,7 +132,7 @@ pub(crate) async fn read(call: &Call<'_>, limit: usize) -> Result<History> {
             false => client.versions(&keys, time, limit).await,
         }
     });
-    let page = call.gateway.scans.run(read).await??;
+    let page = read.await?;
 
     let newest = page.items.first().map_or(page.begins, |first| first.ts);
     let history = client.history(newest).await?;
