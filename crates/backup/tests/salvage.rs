@@ -275,6 +275,13 @@ fn salvage_of_any_store_during_a_merge_keeps_the_data_of_both_regions() {
             })
         };
         let is_merged = |cluster: &Cluster| states(cluster) == [(false, None); 3];
+        // A user takes the region's ID from the scheduler. Until that has the split, it would take the
+        // request for a merge that is already complete.
+        let is_listed = |cluster: &Cluster| {
+            let leader = cluster.control_of(cluster.leader_of(1)?)?.leading()?;
+            leader.inspect(|state| state.directory().by_id(source).map(drop))
+        };
+        assert!(cluster.run_until(limit, |cluster| is_listed(cluster).is_some()));
         cluster.merge_region(source);
         for _ in 0..changes {
             let before = states(&cluster);
