@@ -47,9 +47,8 @@ def fastest(part, target, kind, clients):
 
 def speed_ratio(part, kind, clients, other):
     """StrataKV's operations a second over those of etcd or the no-op server."""
-    other_kind = f"noop-{kind}" if other == "noop" else kind
     return (fastest(part, "strata", kind, clients)["ops_per_second"]
-            / fastest(part, other, other_kind, clients)["ops_per_second"])
+            / fastest(part, other, kind, clients)["ops_per_second"])
 
 
 def cpu_us(part, target, kind):

@@ -309,7 +309,7 @@ class Counts(unittest.TestCase):
 class Quick(unittest.TestCase):
     def test_ratios_are_printed_beside_the_recorded_ones_and_written_on_request(self) -> None:
         name = "puts, 256 clients, against etcd"
-        noop = [row("noop", f"noop-{kind}", 256, 8000) for kind in ("put", "get")]
+        noop = [row("noop", kind, 256, 8000) for kind in ("put", "get")]
         for updates in (False, True):
             file = mock.Mock(read_results=lambda: {"ratios": {name: 1.25}})
             with mock.patch.multiple(quick, hot_paths=file, noop=lambda *_, **__: noop,

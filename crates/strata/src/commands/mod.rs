@@ -61,7 +61,7 @@ pub fn run(cli: Cli) -> Outcome {
         Command::Completions { shell } => manual::completions(shell),
         Command::Man { dir } => manual::pages(&global, dir.as_deref()),
         Command::Version => manual::version(&global),
-        Command::NoopServer(args) => bench::noop::run(args),
+        Command::NoopServer(args) => bench::noop::serve(args),
     }
 }
 

@@ -1,4 +1,5 @@
-//! A client for etcd's Put, Range and Txn, with hand-written messages.
+//! An etcd cluster as the target of a load: a client for Put, Range and Txn, with hand-written
+//! messages.
 //!
 //! The messages contain only the fields that are used, numbered as in etcd's `rpc.proto`. Other
 //! fields are skipped when decoding. Gets are linearizable, which is the default for Range.
@@ -8,12 +9,17 @@
 //! endpoint until the operation times out. Retrying a put is safe because puts are idempotent.
 //! Retrying a conditional put is safe because its condition fails once it has been applied.
 
-use crate::exit::Failure;
+use super::target::{CallResult, Target};
+use super::txn::after_transfer;
+use super::{Kind, Plan, run_load, runtime};
+use crate::args::{Format, LoadArgs};
+use crate::exit::{Failure, Outcome};
 use bytes::Bytes;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 use strata_client::{Connection, Options};
+use tokio::task::JoinSet;
 use tonic::Status;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic_prost::ProstCodec;
@@ -23,6 +29,10 @@ const RANGE: &str = "/etcdserverpb.KV/Range";
 const TXN: &str = "/etcdserverpb.KV/Txn";
 /// `Compare.CompareTarget.MOD`.
 const COMPARE_MOD_REVISION: i32 = 2;
+/// Maximum number of attempts for a transfer, the same as on StrataKV.
+const TRANSFER_ATTEMPTS: u32 = 64;
+/// Number of concurrent puts when loading data.
+const CONCURRENT_PUTS: usize = 128;
 
 /// `etcdserverpb.PutRequest`.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -146,7 +156,7 @@ impl EtcdClient {
             key: key.clone(),
             value,
         };
-        let _: PutResponse = self.call(PUT, request).await?;
+        let _: PutResponse = self.send(PUT, request).await?;
         Ok(())
     }
 
@@ -156,7 +166,7 @@ impl EtcdClient {
     /// Same as [`Self::put`].
     pub async fn get(&self, key: &Bytes) -> Result<Option<Bytes>, String> {
         let request = RangeRequest { key: key.clone() };
-        let response: RangeResponse = self.call(RANGE, request).await?;
+        let response: RangeResponse = self.send(RANGE, request).await?;
         let found = response.kvs.into_iter().find(|pair| pair.key == *key);
         Ok(found.map(|pair| pair.value))
     }
@@ -174,7 +184,7 @@ impl EtcdClient {
             compare: Vec::new(),
             success: keys.iter().map(read).collect(),
         };
-        let response: TxnResponse = self.call(TXN, request).await?;
+        let response: TxnResponse = self.send(TXN, request).await?;
         let ranges = response.responses.into_iter().filter_map(|op| op.range);
         Ok(ranges.flat_map(|range| range.kvs).collect())
     }
@@ -201,11 +211,11 @@ impl EtcdClient {
             compare: pairs.iter().map(compare).collect(),
             success: pairs.iter().map(write).collect(),
         };
-        let response: TxnResponse = self.call(TXN, request).await?;
+        let response: TxnResponse = self.send(TXN, request).await?;
         Ok(response.succeeded)
     }
 
-    async fn call<Q, A>(&self, path: &'static str, request: Q) -> Result<A, String>
+    async fn send<Q, A>(&self, path: &'static str, request: Q) -> Result<A, String>
     where
         Q: prost::Message + Clone + 'static,
         A: prost::Message + Default + 'static,
@@ -228,6 +238,68 @@ impl EtcdClient {
             pause = Duration::min(pause * 2, self.options.pause_max);
         }
     }
+}
+
+impl Target for EtcdClient {
+    async fn load(&self, mut pairs: impl Iterator<Item = (Bytes, Bytes)>) -> CallResult<()> {
+        let mut running = JoinSet::new();
+        loop {
+            for (key, value) in pairs.by_ref().take(CONCURRENT_PUTS - running.len()) {
+                let client = self.clone();
+                running.spawn(async move { client.put(&key, value).await });
+            }
+            match running.join_next().await {
+                None => return Ok(()),
+                Some(put) => put??,
+            }
+        }
+    }
+
+    async fn call(&self, kind: Kind, plan: &Plan, chosen: &[u64]) -> CallResult<bool> {
+        let (first, key) = (chosen[0], plan.key(chosen[0]));
+        Ok(match kind {
+            Kind::Put => self.put(&key, plan.value(first)).await.map(|()| true)?,
+            Kind::Get => (self.get(&key).await?).is_some_and(|value| plan.is_value(first, &value)),
+            Kind::Transfer(_) => Box::pin(transfer(self, [key, plan.key(chosen[1])])).await?,
+            _ => return Err("etcd supports only puts, gets and transfers".into()),
+        })
+    }
+
+    async fn get(&self, key: &Bytes) -> CallResult<Option<Bytes>> {
+        Ok(EtcdClient::get(self, key).await?)
+    }
+}
+
+/// Runs a load of puts, gets or transfers on the etcd cluster at `endpoints`.
+pub fn run(format: Format, endpoints: &[String], kind: Kind, args: &LoadArgs) -> Outcome {
+    let options = Options {
+        connections_per_store: args.connections as usize,
+        ..Options::default()
+    };
+    let plan = Plan::without_regions(kind, args.keys, args.value_size);
+    runtime(args)?.block_on(async {
+        let client = EtcdClient::new(endpoints, options)?;
+        run_load(format, "etcd", client, kind, &plan, args).await
+    })
+}
+
+/// Reads two accounts in one call and writes both atomically, retrying after a conflict. Returns
+/// false if an account has no valid balance.
+async fn transfer(client: &EtcdClient, keys: [Bytes; 2]) -> Result<bool, String> {
+    for _ in 0..TRANSFER_ATTEMPTS {
+        let Ok(mut pairs) = <[_; 2]>::try_from(client.get_all(&keys).await?) else {
+            return Ok(false);
+        };
+        let Some([from, to]) = after_transfer([Some(&pairs[0].value), Some(&pairs[1].value)])
+        else {
+            return Ok(false);
+        };
+        (pairs[0].value, pairs[1].value) = (from, to);
+        if client.put_if_unchanged(&pairs).await? {
+            return Ok(true);
+        }
+    }
+    Err(format!("a transfer conflicted {TRANSFER_ATTEMPTS} times"))
 }
 
 async fn once<Q, A>(connection: Connection, path: &'static str, request: Q) -> Result<A, Status>

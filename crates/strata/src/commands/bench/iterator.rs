@@ -4,8 +4,8 @@
 //! encoding are the same as on a node with default settings. As in `bench scan`, each scan starts
 //! at a random key and its result is verified.
 
-use super::{Plan, command_line};
-use crate::args::{Global, IteratorArgs};
+use super::{Kind, Plan, command_line};
+use crate::args::{Format, IteratorArgs};
 use crate::exit::{Failure, Outcome};
 use crate::output;
 use rand::{RngExt, SeedableRng};
@@ -48,7 +48,7 @@ struct Visited {
 /// # Errors
 /// A usage error if `--limit` exceeds `--keys`, exit code 1 if a scan returns wrong data, and an
 /// error if the engine or its directory fails.
-pub fn run(global: &Global, args: &IteratorArgs) -> Outcome {
+pub fn run(format: Format, args: &IteratorArgs) -> Outcome {
     crate::processor::check()?;
     if args.keys < args.limit {
         return Err(Failure::CommandLine(format!(
@@ -65,7 +65,7 @@ pub fn run(global: &Global, args: &IteratorArgs) -> Outcome {
         ))
     })?;
     let engine = RocksEngine::open(&dir.0, &EngineOptions::default()).map_err(Failure::error)?;
-    let plan = Plan::without_regions(args.keys, args.value_size);
+    let plan = Plan::without_regions(Kind::Get, args.keys, args.value_size);
     fill(&engine, &plan).map_err(Failure::error)?;
     let started = Instant::now();
     let until = started + Duration::from_secs(args.seconds);
@@ -73,7 +73,7 @@ pub fn run(global: &Global, args: &IteratorArgs) -> Outcome {
     let is_due = || is_first.replace(false) || Instant::now() < until;
     let visited = iterate(&engine, &plan, args.limit, is_due).map_err(Failure::error)?;
     let seconds = started.elapsed().as_secs_f64();
-    print(global, args, &visited, seconds)?;
+    print(format, args, &visited, seconds)?;
     if visited.wrong > 0 {
         return Err(Failure::No(format!(
             "{} scans did not return the data written",
@@ -83,7 +83,7 @@ pub fn run(global: &Global, args: &IteratorArgs) -> Outcome {
     Ok(())
 }
 
-fn print(global: &Global, args: &IteratorArgs, visited: &Visited, seconds: f64) -> Outcome {
+fn print(format: Format, args: &IteratorArgs, visited: &Visited, seconds: f64) -> Outcome {
     let keys_per_second = visited.keys as f64 / seconds.max(f64::EPSILON);
     let row = json!({
         "target": "rocksdb",
@@ -98,7 +98,7 @@ fn print(global: &Global, args: &IteratorArgs, visited: &Visited, seconds: f64) 
         "ops_per_second": keys_per_second,
         "wrong_answers": visited.wrong,
     });
-    output::print(global.format, &row, || {
+    output::print(format, &row, || {
         format!(
             "iterator: {keys_per_second:.0} keys/s  {} wrong scans\n\
              {} keys in {} scans in {seconds:.1} s by one thread, values of {} bytes",
@@ -178,7 +178,7 @@ mod tests {
     fn iterator_benchmark_detects_a_missing_key() {
         let dir = tempfile::tempdir().unwrap();
         let engine = open(dir.path());
-        let plan = Plan::without_regions(50, 16);
+        let plan = Plan::without_regions(Kind::Get, 50, 16);
         fill(&engine, &plan).unwrap();
         let visited = iterate(&engine, &plan, 50, times(3)).unwrap();
         let expected = Visited {

@@ -1,15 +1,10 @@
 //! The kinds of calls in a load.
 //!
 //! `choose` picks random keys for a call. For a batch, it picks keys in one region, so that the
-//! batch needs only one request. For a scan, it picks adjacent keys. `call` sends the call and
-//! compares the whole response with the expected pairs.
+//! batch needs only one request. For a scan, it picks adjacent keys.
 
 use super::plan::Plan;
-use super::server::{CallResult, Server};
-use super::txn;
-use crate::args::{Api, Target};
-use crate::exit::Failure;
-use bytes::Bytes;
+use crate::args::Api;
 use rand::RngExt;
 
 /// A kind of call.
@@ -85,20 +80,6 @@ impl Kind {
         matches!(self, Kind::Put | Kind::BatchPut { .. } | Kind::TxnPut(_))
     }
 
-    /// Refuses kinds that the target does not support.
-    ///
-    /// # Errors
-    /// A usage error if the target is etcd and the kind is not a put, a get or a transfer.
-    pub fn check_target(self, target: Target) -> Result<(), Failure> {
-        match (self, target) {
-            (Kind::Put | Kind::Get | Kind::Transfer(_), _) | (_, Target::Strata) => Ok(()),
-            (_, Target::Etcd) => Err(Failure::CommandLine(format!(
-                "`bench {}` supports only StrataKV's protocol: omit --target",
-                self.name()
-            ))),
-        }
-    }
-
     /// Replaces the contents of `chosen` with random keys for one call.
     pub fn choose(self, plan: &Plan, random: &mut impl RngExt, chosen: &mut Vec<u64>) {
         chosen.clear();
@@ -134,56 +115,6 @@ impl Kind {
             }
         }
     }
-
-    /// Sends one call for the chosen keys, and returns whether the response is correct.
-    ///
-    /// # Errors
-    /// The client's error message.
-    pub async fn call(self, server: &Server, plan: &Plan, chosen: &[u64]) -> CallResult<bool> {
-        let Some(first) = chosen.first().copied() else {
-            return Ok(true);
-        };
-        let pair = |index: &u64| (plan.key(*index), plan.value(*index));
-        match self {
-            Kind::Put | Kind::TxnPut(_) => {
-                let put = server.put(&plan.key(first), plan.value(first)).await;
-                put.map(|()| true)
-            }
-            Kind::Get | Kind::TxnGet(_) => {
-                let value = server.get(&plan.key(first)).await?;
-                Ok(value.is_some_and(|value| plan.is_value(first, &value)))
-            }
-            Kind::BatchPut { .. } => {
-                let pairs = chosen.iter().map(pair).collect();
-                // Box the large `batch_put` future. Otherwise it would enlarge this function's own
-                // future, which is created for every kind of call.
-                Box::pin(server.batch_put(pairs)).await.map(|()| true)
-            }
-            Kind::BatchGet { .. } => {
-                let keys: Vec<Bytes> = chosen.iter().map(|index| plan.key(*index)).collect();
-                let found = Box::pin(server.batch_get(keys)).await?;
-                Ok(are_pairs(plan, chosen, &found))
-            }
-            Kind::Transfer(_) => {
-                Box::pin(txn::transfer(
-                    server,
-                    [plan.key(first), plan.key(chosen[1])],
-                ))
-                .await
-            }
-            Kind::Timestamp => Ok(Box::pin(server.transactions()?.timestamp()).await?),
-            Kind::Scan { .. } => {
-                let found = Box::pin(server.scan(plan.key(first), chosen.len())).await?;
-                Ok(are_pairs(plan, chosen, &found))
-            }
-        }
-    }
-}
-
-/// Returns whether `found` holds exactly the expected pairs for the chosen keys, in order.
-fn are_pairs(plan: &Plan, chosen: &[u64], found: &[(Bytes, Bytes)]) -> bool {
-    let mut pairs = chosen.iter().zip(found);
-    chosen.len() == found.len() && pairs.all(|(index, pair)| plan.is_pair(*index, pair))
 }
 
 #[cfg(test)]
@@ -236,13 +167,5 @@ mod tests {
         for call in chosen(Kind::Scan { limit: 33 }, &plan) {
             assert!(call[0] < 6, "{call:?}");
         }
-    }
-
-    #[test]
-    fn batch_load_is_rejected_for_etcd() {
-        assert!(Kind::Put.check_target(Target::Etcd).is_ok());
-        assert!(Kind::Scan { limit: 1 }.check_target(Target::Strata).is_ok());
-        let refused = Kind::BatchPut { batch: 2 }.check_target(Target::Etcd);
-        assert!(matches!(refused, Err(Failure::CommandLine(_))));
     }
 }

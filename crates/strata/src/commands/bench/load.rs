@@ -4,7 +4,7 @@ use super::key_set::KeySet;
 use super::kind::Kind;
 use super::plan::Plan;
 use super::schedule::Schedule;
-use super::server::Server;
+use super::target::Target;
 use crate::args::LoadArgs;
 use crate::exit::Failure;
 use hdrhistogram::Histogram;
@@ -100,7 +100,7 @@ impl Live {
 /// # Errors
 /// If the histograms cannot be created.
 pub async fn run(
-    server: &Server,
+    target: &impl Target,
     kind: Kind,
     plan: &Plan,
     args: &LoadArgs,
@@ -116,7 +116,7 @@ pub async fn run(
     let mut tasks = tokio::task::JoinSet::new();
     for number in 0..args.clients {
         let worker = Worker {
-            server: server.clone(),
+            target: target.clone(),
             kind,
             plan: plan.clone(),
             live: live.clone(),
@@ -143,8 +143,8 @@ pub async fn run(
     Ok(all)
 }
 
-struct Worker {
-    server: Server,
+struct Worker<T> {
+    target: T,
     kind: Kind,
     plan: Plan,
     live: Arc<Live>,
@@ -155,12 +155,12 @@ struct Worker {
     results: Results,
 }
 
-impl Worker {
+impl<T: Target> Worker<T> {
     async fn run(mut self, started: Instant) -> Results {
         while let Some(begun) = self.schedule.turn().await {
             self.kind
                 .choose(&self.plan, &mut self.random, &mut self.chosen);
-            match self.kind.call(&self.server, &self.plan, &self.chosen).await {
+            match self.target.call(self.kind, &self.plan, &self.chosen).await {
                 Ok(correct) => self.on_response(correct, begun, started),
                 Err(error) => {
                     self.results.errors += 1;

@@ -2,8 +2,8 @@
 //! generator's own maximum throughput.
 //!
 //! 1. `plan` spreads keys over all regions, and derives values from a seed.
-//! 2. `load` runs one task per client, each with one request in flight. `kind` defines the calls,
-//!    and `schedule` decides when they are sent.
+//! 2. `load` runs one task per client, each with one request in flight. `kind` chooses the keys of
+//!    each call, `schedule` decides when it is sent, and a `target` sends it.
 //! 3. `report` prints throughput, latency percentiles, errors and bytes written.
 //!
 //! `bench noop` runs the same load against a process that returns constant responses (`noop`), and
@@ -23,10 +23,11 @@ mod plan;
 mod report;
 mod schedule;
 mod server;
+mod target;
 mod txn;
 mod usage;
 
-use crate::args::{BenchCommand, Global, LoadArgs, Target};
+use crate::args::{self, BenchCommand, Format, Global, LoadArgs};
 use crate::exit::{Context, Failure, Outcome};
 use kind::Kind;
 use load::Results;
@@ -34,6 +35,7 @@ use plan::Plan;
 use report::Report;
 use server::Server;
 use std::collections::BTreeSet;
+use target::Target;
 use usage::Usage;
 
 /// Number of keys that are read back after a run of puts.
@@ -52,7 +54,8 @@ fn threads(args: &LoadArgs) -> usize {
     }
 }
 
-fn runtime(args: &LoadArgs) -> Result<tokio::runtime::Runtime, Failure> {
+/// Starts the load generator's threads.
+pub fn runtime(args: &LoadArgs) -> Result<tokio::runtime::Runtime, Failure> {
     tokio::runtime::Builder::new_multi_thread()
         .worker_threads(threads(args))
         .enable_all()
@@ -72,80 +75,75 @@ pub fn run(global: &Global, command: BenchCommand) -> Outcome {
         BenchCommand::TxnPut(args) => (Kind::TxnPut(args.api), args.load),
         BenchCommand::Transfer(args) => (Kind::Transfer(args.api), args.load),
         BenchCommand::Timestamp(args) => (Kind::Timestamp, args),
-        BenchCommand::Iterator(args) => return iterator::run(global, &args),
-        BenchCommand::Noop(args) => return run_noop(global, args),
+        BenchCommand::Iterator(args) => return iterator::run(global.format, &args),
+        BenchCommand::Noop(args) => return noop::run(global.format, args),
     };
-    runtime(&args)?.block_on(run_load(global, kind, &args))
-}
-
-/// Runs puts and then gets against a server that returns constant responses.
-fn run_noop(global: &Global, mut args: LoadArgs) -> Outcome {
-    if args.target != Target::Strata {
-        return Err(Failure::CommandLine(
-            "`bench noop` supports only StrataKV's protocol: omit --target".into(),
-        ));
+    if args.target == args::Target::Etcd {
+        return etcd::run(global.format, &global.endpoints, kind, &args);
     }
-    let child = noop::Child::start(args.value_size)?;
-    args.server_pids = vec![child.pid()];
-    let global = Global {
-        endpoints: vec![child.address.clone()],
-        ..global.clone()
-    };
     runtime(&args)?.block_on(async {
-        let server = Server::connect(&global, Kind::Put, &args).await?;
-        for kind in [Kind::Put, Kind::Get] {
-            let plan = Plan::new(&server, kind, &args).await?;
-            let plan = plan.with_constant_values();
-            let mut report = measure(&server, kind, &plan, &args).await?;
-            report.is_noop = true;
-            finish(&global, &report)?;
-        }
-        Ok(())
+        let server = Server::connect(global, kind, &args).await?;
+        let scheduler = server.scheduler().expect("a cluster has a scheduler");
+        let plan = match kind {
+            Kind::Timestamp => Plan::without_regions(kind, 1, 0),
+            _ => Plan::over_regions(scheduler, kind, &args).await?,
+        };
+        run_load(global.format, "strata", server, kind, &plan, &args).await
     })
 }
 
 /// Returns the command line, for inclusion in the report.
-fn command_line() -> Vec<String> {
+pub fn command_line() -> Vec<String> {
     std::env::args_os()
         .map(|word| word.to_string_lossy().into_owned())
         .collect()
 }
 
-/// Runs one kind of load. A read load writes its keys first, and a write load reads back a sample
-/// afterwards.
-async fn run_load(global: &Global, kind: Kind, args: &LoadArgs) -> Outcome {
-    kind.check_target(args.target)?;
-    let mut server = Server::connect(global, kind, args).await?;
-    let plan = Plan::new(&server, kind, args).await?;
+/// Runs one kind of load, and prints a report that calls the target `name`. A read load writes its
+/// keys first, and a write load reads back a sample afterwards.
+///
+/// # Errors
+/// A usage error if the plan has too few keys, exit code 1 if a response is wrong, and an error if
+/// no call succeeds.
+pub async fn run_load(
+    format: Format,
+    name: &'static str,
+    mut target: impl Target,
+    kind: Kind,
+    plan: &Plan,
+    args: &LoadArgs,
+) -> Outcome {
+    plan.check_calls(kind)?;
     let is_transfer = matches!(kind, Kind::Transfer(_));
     if !args.loaded && !kind.is_write() && kind != Kind::Timestamp {
         let pairs = (0..plan.keys()).map(|index| match is_transfer {
             true => (plan.key(index), txn::opening_balance()),
             false => (plan.key(index), plan.value(index)),
         });
-        server.load(pairs).await.map_err(Failure::error)?;
-        server.settle().await?;
+        target.load(pairs).await.map_err(Failure::error)?;
+        target.settle().await.map_err(Failure::error)?;
     }
-    let mut report = measure(&server, kind, &plan, args).await?;
-    server.settle().await?;
+    let mut report = measure(name, &target, kind, plan, args).await?;
+    target.settle().await.map_err(Failure::error)?;
     if kind.is_write() {
-        report.results.wrong += verify_sample(&server, &plan, &report.results).await?;
+        report.results.wrong += verify_sample(&target, plan, &report.results).await?;
     } else if is_transfer {
-        let unchanged = txn::is_total_unchanged(&server, &plan).await;
+        let unchanged = txn::is_total_unchanged(&target, plan).await;
         report.results.wrong += u64::from(!unchanged.map_err(Failure::error)?);
     }
-    finish(global, &report)
+    finish(format, &report)
 }
 
 /// Runs the load and builds the report.
 async fn measure(
-    server: &Server,
+    name: &'static str,
+    target: &impl Target,
     kind: Kind,
     plan: &Plan,
     args: &LoadArgs,
 ) -> Result<Report, Failure> {
     let before = Usage::of(&args.server_pids);
-    let results = load::run(server, kind, plan, args).await?;
+    let results = load::run(target, kind, plan, args).await?;
     let after = Usage::of(&args.server_pids);
     let regions: BTreeSet<u64> = results
         .touched
@@ -153,7 +151,7 @@ async fn measure(
         .filter_map(|partition| Some(plan.regions.get(*partition)?.region.id))
         .collect();
     let mut stores = BTreeSet::new();
-    if let Some(scheduler) = server.scheduler() {
+    if let Some(scheduler) = target.scheduler() {
         for info in scheduler.all_regions().await? {
             if regions.contains(&info.region.id) {
                 stores.extend(info.leader.map(|leader| leader.store_id));
@@ -162,7 +160,7 @@ async fn measure(
     }
     let usage = before.zip(after);
     Ok(Report {
-        is_noop: false,
+        target: name,
         kind,
         args: args.clone(),
         regions: regions.len(),
@@ -172,8 +170,8 @@ async fn measure(
     })
 }
 
-fn finish(global: &Global, report: &Report) -> Outcome {
-    crate::output::print(global.format, &report.to_json(), || report.to_text())?;
+fn finish(format: Format, report: &Report) -> Outcome {
+    crate::output::print(format, &report.to_json(), || report.to_text())?;
     let results = &report.results;
     if results.wrong > 0 {
         let help = match report.args.loaded {
@@ -198,12 +196,16 @@ fn finish(global: &Global, report: &Report) -> Outcome {
 }
 
 /// Reads back a sample of the acknowledged keys. Returns the number of wrong values.
-async fn verify_sample(server: &Server, plan: &Plan, results: &Results) -> Result<u64, Failure> {
+async fn verify_sample(
+    target: &impl Target,
+    plan: &Plan,
+    results: &Results,
+) -> Result<u64, Failure> {
     let acknowledged = results.keys.to_vec();
     let step = (acknowledged.len() as u64 / SAMPLE).max(1) as usize;
     let mut wrong = 0;
     for index in acknowledged.iter().step_by(step) {
-        let value = server.get(&plan.key(*index)).await;
+        let value = target.get(&plan.key(*index)).await;
         if value.map_err(Failure::error)? != Some(plan.value(*index)) {
             wrong += 1;
         }

@@ -4,7 +4,8 @@
 //! It shows the highest throughput that the client, gRPC and this machine allow. It uses the same
 //! network code and settings as a node, but has no store. It runs as a child process.
 
-use crate::args::NoopServerArgs;
+use super::{Kind, Plan, Server, run_load, runtime};
+use crate::args::{Format, LoadArgs, NoopServerArgs};
 use crate::exit::{Failure, Outcome};
 use crate::signals::end_with_parent;
 use bytes::Bytes;
@@ -12,6 +13,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
+use strata_client::{Options, RawClient};
 use strata_proto::tikvpb::batch_commands_request::request::Cmd as Batched;
 use strata_proto::tikvpb::batch_commands_response::{self, response::Cmd};
 use strata_proto::tikvpb::{BatchCommandsRequest, BatchCommandsResponse};
@@ -24,10 +26,28 @@ use tonic::{Request, Response, Status, Streaming};
 
 /// Number of regions that the server claims to have, as in a new cluster.
 const REGIONS: u64 = 6;
+/// The server reports a repetition of this byte as the value of every key.
+const VALUE_BYTE: u8 = 0x5a;
 
-/// Returns the value that the server reports for every key.
-pub fn constant(value_size: usize) -> Bytes {
-    vec![0x5a; value_size].into()
+/// Starts the server, and runs puts and then gets against it.
+pub fn run(format: Format, mut args: LoadArgs) -> Outcome {
+    let child = Child::start(args.value_size)?;
+    args.server_pids = vec![child.pid()];
+    args.loaded = true;
+    let options = Options {
+        connections_per_store: args.connections as usize,
+        ..Options::default()
+    };
+    runtime(&args)?.block_on(async {
+        let client = RawClient::connect(&[&child.address], options).await?;
+        let mut plan = Plan::over_regions(client.scheduler(), Kind::Put, &args).await?;
+        plan.fill_values(VALUE_BYTE);
+        for kind in [Kind::Put, Kind::Get] {
+            let server = Server::Raw(client.clone());
+            run_load(format, "noop", server, kind, &plan, &args).await?;
+        }
+        Ok(())
+    })
 }
 
 /// The server's child process.
@@ -81,7 +101,7 @@ impl Drop for Child {
 }
 
 /// Prints the server's address as the first line on stdout, and serves until the process is killed.
-pub fn run(args: NoopServerArgs) -> Outcome {
+pub fn serve(args: NoopServerArgs) -> Outcome {
     let (config, _) =
         Config::load(None, crate::environment::settings()?).map_err(Failure::error)?;
     // Use the same runtime settings as a node.
@@ -96,7 +116,7 @@ pub fn run(args: NoopServerArgs) -> Outcome {
         std::io::stdout().flush()?;
         let noop = Noop {
             address: Arc::from(address.as_str()),
-            value: constant(args.value_size as usize),
+            value: vec![VALUE_BYTE; args.value_size as usize].into(),
         };
         let noop = Arc::new(noop);
         let mut handlers = Handlers::new(&config);

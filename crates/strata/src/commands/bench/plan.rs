@@ -9,7 +9,6 @@
 //! therefore never appear in the middle of a scan's results.
 
 use super::kind::Kind;
-use super::server::Server;
 use crate::args::LoadArgs;
 use crate::exit::Failure;
 use crate::spread;
@@ -17,7 +16,7 @@ use bytes::Bytes;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use std::ops::Range;
-use strata_client::RegionInfo;
+use strata_client::{RegionInfo, Scheduler};
 
 /// Size of the pool of random bytes from which values are sliced. The pool is large enough that the
 /// values in one SST block rarely overlap, so the block does not compress. The pool also has
@@ -34,7 +33,6 @@ pub struct Plan {
     keys: std::sync::Arc<[Bytes]>,
     pool: Bytes,
     value_size: usize,
-    constant: bool,
 }
 
 impl Plan {
@@ -42,48 +40,32 @@ impl Plan {
     ///
     /// # Errors
     /// If the regions cannot be listed, or are all too narrow to hold a benchmark key.
-    pub async fn new(server: &Server, kind: Kind, args: &LoadArgs) -> Result<Self, Failure> {
-        let mut regions = Vec::new();
-        let keys: Vec<Bytes> = match server {
-            Server::Strata(client) => {
-                regions = client.scheduler().all_regions().await?;
-                regions.retain(|info| spread::key_in(&info.region, &name(u64::MAX)).is_some());
-                if args.single_region {
-                    regions.truncate(1);
-                }
-                let count = regions.len();
-                keys_in(&regions, args.keys, |info, index| {
-                    let name = match kind {
-                        Kind::Scan { .. } => format!("strata-bench-scan-{count:05}-{index:020}"),
-                        _ => name(index),
-                    };
-                    spread::key_in(&info.region, &name)
-                })?
-            }
-            Server::Txn(_) if kind == Kind::Timestamp => vec![Bytes::new()],
-            Server::Txn(txn) => {
-                let key_in = |info: &RegionInfo, index| {
-                    spread::txn_key_in(&info.region, txn.api, &name_for(kind, index))
-                };
-                regions = txn.scheduler.all_regions().await?;
-                regions.retain(|info| key_in(info, u64::MAX).is_some());
-                if args.single_region {
-                    regions.truncate(1);
-                }
-                keys_in(&regions, args.keys, key_in)?
-            }
-            Server::Etcd(_) => (0..args.keys)
-                .map(|index| name_for(kind, index).into())
-                .collect(),
+    pub async fn over_regions(
+        scheduler: &Scheduler,
+        kind: Kind,
+        args: &LoadArgs,
+    ) -> Result<Self, Failure> {
+        let key_in = |info: &RegionInfo, name: String| match kind.api() {
+            Some(api) => spread::txn_key_in(&info.region, api, &name),
+            None => spread::key_in(&info.region, &name),
         };
-        let plan = Self::of(regions, keys, args.value_size);
-        plan.check_calls(kind)?;
-        Ok(plan)
+        let mut regions = scheduler.all_regions().await?;
+        regions.retain(|info| key_in(info, name(kind, 0, u64::MAX)).is_some());
+        if args.single_region {
+            regions.truncate(1);
+        }
+        let places = (0..args.keys).zip(regions.iter().cycle());
+        let keys = places.map(|(index, info)| key_in(info, name(kind, regions.len(), index)));
+        let keys = keys.collect::<Option<Vec<_>>>();
+        let keys = keys.filter(|keys| !keys.is_empty()).ok_or_else(|| {
+            Failure::error("the regions cannot hold the benchmark keys: see `strata region list`")
+        })?;
+        Ok(Self::of(regions, keys, args.value_size))
     }
 
-    /// Creates a plan for an engine that is used without a server.
-    pub fn without_regions(keys: u64, value_size: u64) -> Self {
-        let keys = (0..keys).map(|index| name(index).into()).collect();
+    /// Creates a plan for a target that has no regions.
+    pub fn without_regions(kind: Kind, keys: u64, value_size: u64) -> Self {
+        let keys = (0..keys).map(|index| name(kind, 1, index).into()).collect();
         Self::of(Vec::new(), keys, value_size)
     }
 
@@ -96,12 +78,11 @@ impl Plan {
             keys: keys.into(),
             pool: pool.into(),
             value_size: bytes,
-            constant: false,
         }
     }
 
     /// Rejects the load if one call needs more keys than the plan has in a region.
-    fn check_calls(&self, kind: Kind) -> Result<(), Failure> {
+    pub(super) fn check_calls(&self, kind: Kind) -> Result<(), Failure> {
         if matches!(kind, Kind::Transfer(_)) && self.keys() < 2 {
             return Err(Failure::CommandLine(
                 "a transfer needs two accounts: use --keys 2 or more".into(),
@@ -121,11 +102,9 @@ impl Plan {
         Ok(())
     }
 
-    /// Replaces every value with the constant value that the no-op server returns.
-    pub fn with_constant_values(mut self) -> Self {
-        self.pool = super::noop::constant(self.value_size);
-        self.constant = true;
-        self
+    /// Makes every value a repetition of `byte`, for a target that stores nothing.
+    pub fn fill_values(&mut self, byte: u8) {
+        self.pool = vec![byte; self.pool.len()].into();
     }
 
     /// Returns the number of keys.
@@ -184,50 +163,21 @@ impl Plan {
 
     /// Returns the range of the pool that holds a key's value.
     fn value_range(&self, index: u64) -> Range<usize> {
-        let from = if self.constant {
-            0
-        } else {
-            // Hash the index to get the value's offset in the pool. If the offset were a fixed
-            // multiple of the index, some region counts would give a region overlapping values.
-            let spread = index.wrapping_mul(SPREAD);
-            ((spread ^ spread >> 32).wrapping_mul(SPREAD) >> 32) as usize % POOL_BYTES
-        };
+        // Hash the index to get the value's offset in the pool. If the offset were a fixed multiple
+        // of the index, some region counts would give a region overlapping values.
+        let spread = index.wrapping_mul(SPREAD);
+        let from = ((spread ^ spread >> 32).wrapping_mul(SPREAD) >> 32) as usize % POOL_BYTES;
         from..from + self.value_size
     }
 }
 
-fn keys_in(
-    regions: &[RegionInfo],
-    count: u64,
-    key_in: impl Fn(&RegionInfo, u64) -> Option<Bytes>,
-) -> Result<Vec<Bytes>, Failure> {
-    if regions.is_empty() {
-        return Err(Failure::error(
-            "the cluster has no data regions: see `strata status`",
-        ));
-    }
-    (0..count)
-        .map(|index| {
-            let info = &regions[(index % regions.len() as u64) as usize];
-            key_in(info, index).ok_or_else(|| {
-                Failure::error(
-                    "a region is too narrow for the benchmark keys: see `strata region list`",
-                )
-            })
-        })
-        .collect()
-}
-
-fn name(index: u64) -> String {
-    format!("strata-bench-{index:020}")
-}
-
 /// Returns the name of the key with this index. A transfer load uses different key names from the
 /// other loads, because its keys hold account balances instead of the plan's values.
-fn name_for(kind: Kind, index: u64) -> String {
+fn name(kind: Kind, partitions: usize, index: u64) -> String {
     match kind {
+        Kind::Scan { .. } => format!("strata-bench-scan-{partitions:05}-{index:020}"),
         Kind::Transfer(_) => format!("strata-bench-account-{index:020}"),
-        _ => name(index),
+        _ => format!("strata-bench-{index:020}"),
     }
 }
 
@@ -242,8 +192,10 @@ mod tests {
                 region: strata_proto::metapb::Region::default(),
                 leader: None,
             };
-            let keys = (0..keys).map(|index| name(index).into()).collect();
-            Self::of(vec![info; regions], keys, value_size)
+            Self {
+                regions: vec![info; regions].into(),
+                ..Self::without_regions(Kind::Put, keys, value_size)
+            }
         }
     }
 

@@ -2,7 +2,7 @@
 
 use super::kind::Kind;
 use super::load::Results;
-use crate::args::{LoadArgs, Target};
+use crate::args::LoadArgs;
 use crate::output;
 use serde_json::{Value, json};
 
@@ -11,8 +11,8 @@ const LATENCY_PERCENTILES: [f64; 9] = [10.0, 25.0, 50.0, 75.0, 90.0, 95.0, 99.0,
 
 /// A run with its results.
 pub struct Report {
-    /// Whether the load ran against the no-op server.
-    pub is_noop: bool,
+    /// Name of the system under load.
+    pub target: &'static str,
     /// Kind of the calls.
     pub kind: Kind,
     /// Arguments of the load.
@@ -28,14 +28,6 @@ pub struct Report {
 }
 
 impl Report {
-    fn name(&self) -> String {
-        if self.is_noop {
-            format!("noop-{}", self.kind.name())
-        } else {
-            self.kind.name().into()
-        }
-    }
-
     fn operations_per_second(&self) -> f64 {
         self.results.operations as f64 / self.results.elapsed.as_secs_f64().max(f64::EPSILON)
     }
@@ -47,12 +39,8 @@ impl Report {
     /// Formats the report as JSON.
     pub fn to_json(&self) -> Value {
         json!({
-            "target": match self.args.target {
-                _ if self.is_noop => "noop",
-                Target::Strata => "strata",
-                Target::Etcd => "etcd",
-            },
-            "kind": self.name(),
+            "target": self.target,
+            "kind": self.kind.name(),
             "command": super::command_line(),
             "clients": self.args.clients,
             "seconds": self.results.elapsed.as_secs_f64(),
@@ -92,7 +80,7 @@ impl Report {
             "{}: {:.0} {}/s  p50 {:.3} ms  p99 {:.3} ms  p99.9 {:.3} ms  {} errors  {} wrong responses\n\
              {} operations in {:.1} s by {} clients, values of {} bytes, \
              longest time without a response {:.0} ms",
-            self.name(),
+            self.kind.name(),
             self.operations_per_second(),
             if self.kind.keys_per_call() > 1 {
                 "keys"

@@ -1,32 +1,26 @@
-//! The cluster under load: StrataKV or etcd.
+//! A StrataKV cluster as the target of a load. Each call compares the whole response with the
+//! expected pairs.
 
-use super::etcd::EtcdClient;
 use super::kind::Kind;
+use super::plan::Plan;
+use super::target::{CallResult, Target};
 use super::txn::Transactions;
-use crate::args::{Global, LoadArgs, Target};
+use crate::args::{Global, LoadArgs};
 use crate::connect;
 use crate::exit::Failure;
 use bytes::Bytes;
 use strata_client::{Options, RawClient, Scan, Scheduler};
-use tokio::task::JoinSet;
 
 /// Number of keys per batch when loading data.
 const BATCH: usize = 4096;
-/// Number of concurrent puts when loading a server that has no batch call.
-const CONCURRENT_PUTS: usize = 128;
-
-/// The result of a call to any kind of server. A benchmark only counts and prints the errors.
-pub type CallResult<T> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
 /// A cluster under load; clones share connections.
 #[derive(Clone)]
 pub enum Server {
-    /// A StrataKV cluster, accessed through the raw API.
-    Strata(RawClient),
-    /// A StrataKV cluster, accessed through the transactional API.
+    /// The load uses raw keys.
+    Raw(RawClient),
+    /// The load uses transactional keys.
     Txn(Transactions),
-    /// An etcd cluster.
-    Etcd(EtcdClient),
 }
 
 impl Server {
@@ -34,153 +28,101 @@ impl Server {
     ///
     /// # Errors
     /// Same as [`connect::connect_with`].
-    pub async fn connect(global: &Global, kind: Kind, args: &LoadArgs) -> Result<Self, Failure> {
+    pub(super) async fn connect(
+        global: &Global,
+        kind: Kind,
+        args: &LoadArgs,
+    ) -> Result<Self, Failure> {
         let options = Options {
             connections_per_store: args.connections as usize,
             ..connect::options(global)
         };
-        Ok(match args.target {
-            Target::Strata => {
-                let client = connect::connect_with(global, options).await?;
-                match kind.api() {
-                    Some(api) => Server::Txn(Transactions::new(client.scheduler(), api).await?),
-                    None => Server::Strata(client),
-                }
-            }
-            Target::Etcd => Server::Etcd(EtcdClient::new(&global.endpoints, options)?),
+        let client = connect::connect_with(global, options).await?;
+        Ok(match kind.api() {
+            Some(api) => Server::Txn(Transactions::new(client.scheduler(), api).await?),
+            None => Server::Raw(client),
         })
     }
+}
 
-    /// Returns StrataKV's scheduler, or `None` for etcd.
-    pub fn scheduler(&self) -> Option<&Scheduler> {
-        match self {
-            Server::Strata(client) => Some(client.scheduler()),
-            Server::Txn(txn) => Some(&txn.scheduler),
-            Server::Etcd(_) => None,
+impl Target for Server {
+    async fn load(&self, pairs: impl Iterator<Item = (Bytes, Bytes)>) -> CallResult<()> {
+        let mut pairs = pairs.peekable();
+        while pairs.peek().is_some() {
+            let batch = pairs.by_ref().take(BATCH).collect();
+            match self {
+                Server::Raw(client) => client.batch_put(batch, 0).await?,
+                Server::Txn(txn) => txn.put(batch).await?,
+            }
         }
+        Ok(())
     }
 
-    /// Makes all writes so far visible to later gets.
-    ///
-    /// # Errors
-    /// If no timestamp can be obtained.
-    pub async fn settle(&mut self) -> Result<(), Failure> {
+    // The large futures are boxed. Otherwise they would enlarge this function's own future, which
+    // is created for every kind of call.
+    async fn call(&self, kind: Kind, plan: &Plan, chosen: &[u64]) -> CallResult<bool> {
+        let first = chosen[0];
+        let key = |index: &u64| plan.key(*index);
+        let pair = |index: &u64| (plan.key(*index), plan.value(*index));
+        match (self, kind) {
+            (_, Kind::Get | Kind::TxnGet(_)) => {
+                let value = self.get(&plan.key(first)).await?;
+                return Ok(value.is_some_and(|value| plan.is_value(first, &value)));
+            }
+            (Server::Raw(client), Kind::Put) => {
+                client.put(&plan.key(first), plan.value(first)).await?;
+            }
+            (Server::Raw(client), Kind::BatchPut { .. }) => {
+                Box::pin(client.batch_put(chosen.iter().map(pair).collect(), 0)).await?;
+            }
+            (Server::Raw(client), Kind::BatchGet { .. }) => {
+                let found = Box::pin(client.batch_get(chosen.iter().map(key).collect())).await?;
+                return Ok(are_pairs(plan, chosen, &found));
+            }
+            (Server::Raw(client), Kind::Scan { .. }) => {
+                let scan = Scan {
+                    start: plan.key(first),
+                    limit: Some(chosen.len()),
+                    ..Scan::default()
+                };
+                let found = Box::pin(client.scan(scan)).await?;
+                return Ok(are_pairs(plan, chosen, &found));
+            }
+            (Server::Txn(txn), Kind::TxnPut(_)) => Box::pin(txn.put(vec![pair(&first)])).await?,
+            (Server::Txn(txn), Kind::Transfer(_)) => {
+                let keys = [plan.key(first), plan.key(chosen[1])];
+                return Ok(Box::pin(txn.transfer(keys)).await?);
+            }
+            (Server::Txn(txn), Kind::Timestamp) => return Ok(Box::pin(txn.timestamp()).await?),
+            _ => unreachable!("`connect` chooses the client for the kind"),
+        }
+        Ok(true)
+    }
+
+    async fn settle(&mut self) -> CallResult<()> {
         if let Server::Txn(txn) = self {
             txn.settle().await?;
         }
         Ok(())
     }
 
-    /// Writes one key.
-    ///
-    /// # Errors
-    /// The client's error message.
-    pub async fn put(&self, key: &Bytes, value: Bytes) -> CallResult<()> {
-        match self {
-            Server::Strata(client) => client.put(key, value).await?,
-            Server::Txn(txn) => Box::pin(txn.put(vec![(key.clone(), value)])).await?,
-            Server::Etcd(client) => client.put(key, value).await?,
-        }
-        Ok(())
-    }
-
-    /// Reads one key. The read is linearizable, except that a transactional key is read as of the
-    /// last [`Self::settle`].
-    ///
-    /// # Errors
-    /// Same as [`Self::put`].
-    pub async fn get(&self, key: &Bytes) -> CallResult<Option<Bytes>> {
+    async fn get(&self, key: &Bytes) -> CallResult<Option<Bytes>> {
         Ok(match self {
-            Server::Strata(client) => client.get(key).await?,
+            Server::Raw(client) => client.get(key).await?,
             Server::Txn(txn) => Box::pin(txn.get(key)).await?,
-            Server::Etcd(client) => client.get(key).await?,
         })
     }
 
-    /// Writes several keys with one request per region.
-    ///
-    /// # Errors
-    /// Same as [`Self::put`]. Also fails unless the load uses StrataKV's raw keys.
-    pub async fn batch_put(&self, pairs: Vec<(Bytes, Bytes)>) -> CallResult<()> {
-        Ok(self.raw()?.batch_put(pairs, 0).await?)
+    fn scheduler(&self) -> Option<&Scheduler> {
+        Some(match self {
+            Server::Raw(client) => client.scheduler(),
+            Server::Txn(txn) => &txn.scheduler,
+        })
     }
+}
 
-    /// Reads several keys with one request per region. Returns those that exist, in the order of
-    /// `keys`.
-    ///
-    /// # Errors
-    /// Same as [`Self::batch_put`].
-    pub async fn batch_get(&self, keys: Vec<Bytes>) -> CallResult<Vec<(Bytes, Bytes)>> {
-        Ok(self.raw()?.batch_get(keys).await?)
-    }
-
-    /// Reads up to `limit` pairs, starting at `start`.
-    ///
-    /// # Errors
-    /// Same as [`Self::batch_put`].
-    pub async fn scan(&self, start: Bytes, limit: usize) -> CallResult<Vec<(Bytes, Bytes)>> {
-        let scan = Scan {
-            start,
-            limit: Some(limit),
-            ..Scan::default()
-        };
-        Ok(self.raw()?.scan(scan).await?)
-    }
-
-    fn raw(&self) -> CallResult<&RawClient> {
-        match self {
-            Server::Strata(client) => Ok(client),
-            _ => Err("batches and scans are supported only for raw keys".into()),
-        }
-    }
-
-    /// Returns the transactional client.
-    ///
-    /// # Errors
-    /// If the load does not use transactional keys.
-    pub fn transactions(&self) -> CallResult<&Transactions> {
-        match self {
-            Server::Txn(txn) => Ok(txn),
-            _ => Err("the load has no transactional client".into()),
-        }
-    }
-
-    /// Writes many keys, in batches if the server supports them.
-    ///
-    /// # Errors
-    /// The first error, as for [`Self::put`].
-    pub async fn load(&self, pairs: impl Iterator<Item = (Bytes, Bytes)> + Send) -> CallResult<()> {
-        let mut pairs = pairs.peekable();
-        match self {
-            Server::Strata(client) => {
-                while pairs.peek().is_some() {
-                    let batch = pairs.by_ref().take(BATCH).collect();
-                    client.batch_put(batch, 0).await?;
-                }
-            }
-            Server::Txn(txn) => {
-                while pairs.peek().is_some() {
-                    txn.put(pairs.by_ref().take(BATCH).collect()).await?;
-                }
-            }
-            Server::Etcd(client) => {
-                let mut running = JoinSet::new();
-                loop {
-                    while running.len() < CONCURRENT_PUTS {
-                        let Some((key, value)) = pairs.next() else {
-                            break;
-                        };
-                        let client = client.clone();
-                        running.spawn(async move { client.put(&key, value).await });
-                    }
-                    match running.join_next().await {
-                        None => break,
-                        Some(Ok(put)) => put?,
-                        Some(Err(error)) => std::panic::resume_unwind(error.into_panic()),
-                    }
-                }
-            }
-        }
-        Ok(())
-    }
+/// Returns whether `found` holds exactly the expected pairs for the chosen keys, in order.
+fn are_pairs(plan: &Plan, chosen: &[u64], found: &[(Bytes, Bytes)]) -> bool {
+    let mut pairs = chosen.iter().zip(found);
+    chosen.len() == found.len() && pairs.all(|(index, pair)| plan.is_pair(*index, pair))
 }

@@ -1,8 +1,7 @@
-//! The transactional benchmarks. The transfer benchmark can also run against etcd.
+//! The transactional benchmarks.
 
-use super::etcd::EtcdClient;
 use super::plan::Plan;
-use super::server::{CallResult, Server};
+use super::target::{CallResult, Target};
 use crate::args::Api;
 use crate::connect;
 use bytes::Bytes;
@@ -13,8 +12,6 @@ use strata_client::{Scheduler, TxnClient};
 
 /// Balance of each account before the transfers.
 const OPENING_BALANCE: i64 = 1000;
-/// Maximum number of attempts for a transfer on etcd, the same as on StrataKV.
-const TRANSFER_ATTEMPTS: u32 = 64;
 
 /// A client for StrataKV's transactional keys. Clones share connections.
 #[derive(Clone)]
@@ -72,7 +69,9 @@ impl Transactions {
         Ok(version > before)
     }
 
-    async fn transfer(&self, keys: [Bytes; 2]) -> TxnResult<bool> {
+    /// Reads two accounts in one call and writes both atomically, retrying after a conflict. Returns
+    /// false if an account has no valid balance.
+    pub async fn transfer(&self, keys: [Bytes; 2]) -> TxnResult<bool> {
         let transferred = self.client.run(async move |txn| {
             let found = txn.batch_get(&keys).await?;
             let value = |key: &Bytes| found.iter().find(|pair| pair.0 == key).map(|pair| &pair.1);
@@ -98,42 +97,16 @@ fn balance(value: Option<&Bytes>) -> Option<i64> {
 
 /// Returns the values after moving one unit from the first account to the second, or `None` if
 /// either balance is invalid.
-fn after_transfer([from, to]: [Option<&Bytes>; 2]) -> Option<[Bytes; 2]> {
+pub fn after_transfer([from, to]: [Option<&Bytes>; 2]) -> Option<[Bytes; 2]> {
     let balances = [balance(from)?.checked_sub(1)?, balance(to)?.checked_add(1)?];
     Some(balances.map(|balance| balance.to_string().into()))
 }
 
-/// Reads two accounts in one call and writes both atomically, retrying after a conflict. Returns
-/// false if an account has no valid balance.
-pub async fn transfer(server: &Server, keys: [Bytes; 2]) -> CallResult<bool> {
-    Ok(match server {
-        Server::Etcd(client) => transfer_in_etcd(client, keys).await?,
-        _ => server.transactions()?.transfer(keys).await?,
-    })
-}
-
-async fn transfer_in_etcd(client: &EtcdClient, keys: [Bytes; 2]) -> Result<bool, String> {
-    for _ in 0..TRANSFER_ATTEMPTS {
-        let Ok(mut pairs) = <[_; 2]>::try_from(client.get_all(&keys).await?) else {
-            return Ok(false);
-        };
-        let Some([from, to]) = after_transfer([Some(&pairs[0].value), Some(&pairs[1].value)])
-        else {
-            return Ok(false);
-        };
-        (pairs[0].value, pairs[1].value) = (from, to);
-        if client.put_if_unchanged(&pairs).await? {
-            return Ok(true);
-        }
-    }
-    Err(format!("a transfer conflicted {TRANSFER_ATTEMPTS} times"))
-}
-
 /// Returns whether the accounts still add up to their opening total.
-pub async fn is_total_unchanged(server: &Server, plan: &Plan) -> CallResult<bool> {
+pub async fn is_total_unchanged(target: &impl Target, plan: &Plan) -> CallResult<bool> {
     let mut difference = 0;
     for index in 0..plan.keys() {
-        let Some(balance) = balance(server.get(&plan.key(index)).await?.as_ref()) else {
+        let Some(balance) = balance(target.get(&plan.key(index)).await?.as_ref()) else {
             return Ok(false);
         };
         difference += i128::from(balance) - i128::from(OPENING_BALANCE);
