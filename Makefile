@@ -59,7 +59,9 @@ WITH_SERVER := STRATA_BIN=$(TESTED_BIN) scripts/nextest.sh
 # Targets that need a fully optimized binary build it, unless STRATA_BIN=FILE names one.
 OPTIMIZED := $(if $(filter file,$(origin STRATA_BIN)),build)
 
-TOOLS_BIN = $(CARGO_TARGET_DIR)/release/strata-dev
+TOOLS_BIN ?= $(CARGO_TARGET_DIR)/release/strata-dev
+# The comparisons with etcd need strata-dev. They build it, unless TOOLS_BIN=FILE names one.
+TOOLS := $(if $(filter file,$(origin TOOLS_BIN)),build-tools)
 # Seeds of `make sim`.
 SEEDS ?= 0..2000
 
@@ -78,7 +80,7 @@ setup-tests:
 build: setup ## build the strata binary with every part optimized
 	cargo build $(RELEASE) -p strata
 
-build-tools: setup ## build strata-dev, which has the simulator
+build-tools: setup ## build strata-dev, which has the simulator and the benchmarks of etcd
 	cargo build $(RELEASE) -p strata-dev
 
 build-dev: setup
@@ -207,7 +209,7 @@ BENCH_PYTHON := PYTHONPATH=scripts python3
 BENCH := $(BENCH_PYTHON) -m bench --seconds $(SECONDS) $(if $(QUICK),--quick) $(if $(ONLY),--only $(ONLY)) \
 	$(if $(REGIONS),--regions $(REGIONS)) $(if $(UPDATE),--update)
 
-bench: $(OPTIMIZED) ## measure and rewrite docs/benchmarks.md; takes 30 minutes and needs root
+bench: $(OPTIMIZED) $(TOOLS) ## measure and rewrite docs/benchmarks.md; takes 30 minutes and needs root
 	@scripts/test-tools.sh go
 	$(BENCH)
 
@@ -223,7 +225,7 @@ build-hot-paths: setup-tests
 	@cargo build $(WORKSPACE) -q --bin hot-paths
 	@install -CD $(CARGO_TARGET_DIR)/debug/hot-paths $(DEV_DIR)/hot-paths
 
-bench-quick: $(OPTIMIZED) ## measure the key ratios and run hot-paths; UPDATE=1 writes scripts/bench/benchmarks.json
+bench-quick: $(OPTIMIZED) $(TOOLS) ## measure the key ratios and run hot-paths; UPDATE=1 writes scripts/bench/benchmarks.json
 	@$(BENCH_PYTHON) -m bench --only ratios --seconds 4 $(if $(UPDATE),--update)
 	@$(if $(OPTIMIZED),$(MAKE) --no-print-directory hot-paths)
 

@@ -30,6 +30,15 @@ mod text;
 
 pub use args::Format;
 pub use output_file::create_in_place;
+pub use signals::end_with_parent;
+
+/// The load generator, which `strata-dev` runs against the systems that StrataKV is compared with.
+pub mod bench {
+    pub use crate::args::{Api, LoadArgs};
+    pub use crate::commands::bench::{
+        CallResult, Kind, Plan, Server, Target, after_transfer, command_line, run_load, runtime,
+    };
+}
 
 /// Parses this process's command line, runs the command, and returns its exit code. `commit`
 /// is the commit that the binary was built from, or empty.

@@ -24,6 +24,8 @@ FAILED_LOGS = CACHE / "failed-bench"
 FAILED_CLUSTERS_MAX = 10
 TARGET = os.environ.get("CARGO_TARGET_DIR", str(CACHE / "target"))
 STRATA = os.environ.get("STRATA_BIN", f"{TARGET}/release/strata")
+# Measures etcd, the no-op server and the bare engine.
+STRATA_DEV = os.environ.get("TOOLS_BIN", f"{TARGET}/release/strata-dev")
 
 HOST = "127.0.0.1"
 NODES = 3
@@ -123,6 +125,8 @@ class Cluster:
 
     name = ""
     port = 0
+    # The command that runs a load on this kind of cluster.
+    generator: tuple[str, ...] = (STRATA, "bench")
     node_count = NODES
 
     def __init__(self, folder, environment=None):
@@ -195,7 +199,7 @@ class Cluster:
 
     def bench_words(self, kind, clients, seconds, *more, endpoints=None, **sizes):
         return bench_words(kind, seconds, "--endpoints", endpoints or self.endpoints(),
-                           "--target", self.name, "--clients", str(clients), *more, **sizes)
+                           "--clients", str(clients), *more, generator=self.generator, **sizes)
 
     def bench(self, kind, clients, seconds, *more, **sizes):
         """Runs `strata bench` to its end and returns its row."""
@@ -220,9 +224,9 @@ class Cluster:
                                  value_bytes=SMALL_VALUE_BYTES)
 
 
-def bench_words(kind, seconds, *more, keys=KEYS, value_bytes=VALUE_BYTES):
-    """The command line of a run of `strata bench`."""
-    return [STRATA, "--format", "json", "bench", kind, "--seconds", str(seconds),
+def bench_words(kind, seconds, *more, keys=KEYS, value_bytes=VALUE_BYTES, generator=(STRATA_DEV, "bench")):
+    """The command line of a load. By default it is one of `strata-dev`, which needs no cluster."""
+    return [*generator, kind, "--format", "json", "--seconds", str(seconds),
             "--keys", str(keys), "--value-size", str(value_bytes), *more]
 
 
@@ -315,6 +319,7 @@ class Strata(Cluster):
 class Etcd(Cluster):
     name = "etcd"
     port = ETCD_PORT
+    generator = (STRATA_DEV, "bench", "etcd")
 
     def __init__(self, folder, binary):
         super().__init__(folder)

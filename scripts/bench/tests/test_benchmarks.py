@@ -85,9 +85,15 @@ def tables(results: dict) -> str:
 
 class Clusters(unittest.TestCase):
     def test_a_command_line_names_no_folder_of_this_machine(self):
-        words = ["/home/one/target/strata", "bench", "iterator", "--dir", "/home/one/bench-1"]
+        words = ["/home/one/target/strata-dev", "bench", "iterator", "--dir", "/home/one/bench-1"]
         self.assertEqual(clusters.without_folders(words),
-                         ["strata", "bench", "iterator", "--dir", "bench-1"])
+                         ["strata-dev", "bench", "iterator", "--dir", "bench-1"])
+
+    def test_only_loads_on_stratakv_use_the_measured_binary(self):
+        self.assertEqual(clusters.Strata(None).bench_words("put", 1, 1)[:3], [clusters.STRATA, "bench", "put"])
+        self.assertEqual(clusters.Etcd(None, "etcd").bench_words("put", 1, 1)[:4],
+                         [clusters.STRATA_DEV, "bench", "etcd", "put"])
+        self.assertEqual(clusters.bench_words("noop", 1)[:3], [clusters.STRATA_DEV, "bench", "noop"])
 
     def test_a_killed_node_has_no_process(self):
         cluster = clusters.Cluster(folder=None)

@@ -324,21 +324,6 @@ async fn region_and_store_commands_show_state_and_transfer_leaders() {
     cluster.assert_replicas_equal().await;
 }
 
-#[test]
-fn iterator_benchmark_runs_and_leaves_no_files() {
-    let directory = tempfile::tempdir().unwrap();
-    let dir = directory.path().to_str().unwrap();
-    let args = ["bench", "iterator", "--keys", "500", "--limit", "100"];
-    let more = ["--seconds", "1", "--format", "json", "--dir", dir];
-    let printed = strata(&[&args[..], &more[..]].concat(), b"").expect(0);
-    let report: serde_json::Value = serde_json::from_str(&printed.stdout).unwrap();
-    assert!(report["operations"].as_u64().unwrap() >= 100, "{report}");
-    assert_eq!(report["wrong_answers"], 0, "{report}");
-    assert_eq!(directory.path().read_dir().unwrap().count(), 0);
-    let args = ["bench", "iterator", "--keys", "99", "--limit", "100"];
-    strata(&args, b"").expect(2);
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn bench_reports_operation_counts_and_resource_use() {
     let mut cluster = Cluster::start_stable().await;
@@ -409,8 +394,6 @@ async fn bench_reports_operation_counts_and_resource_use() {
     // A scan limit of 101 is rejected, because 600 keys in six regions leave only 100 keys per
     // region.
     let args = ["bench", "scan", "--keys", "600", "--limit", "101"];
-    shell.run(&args, b"").expect(2);
-    let args = ["bench", "scan", "--target", "etcd"];
     shell.run(&args, b"").expect(2);
     cluster.assert_replicas_equal().await;
 }

@@ -35,7 +35,7 @@ enum Expected {
 const COMMANDS: &[(&str, Expected)] = &[
     ("up", Local), ("node", Local), ("config", Local), ("cert", Local), ("debug", Local),
     ("completions", Local), ("man", Local), ("version", Local),
-    ("backup salvage", Local), ("bench iterator", Local), ("bench noop", Local),
+    ("backup salvage", Local),
 
     ("kv get key", NeedsAddress),
     ("kv put key new", NeedsAddress),

@@ -41,7 +41,7 @@ fn manual_pages_are_written_for_every_command() {
         let page = std::fs::read_to_string(man.join(format!("{name}.1"))).unwrap();
         assert!(page.contains("Examples:"), "{name} has no examples");
     }
-    assert!(!man.join("strata-noop-server.1").exists());
+    assert!(!man.join("strata-lock-guard.1").exists());
     std::fs::write(directory.path().join("file"), "").unwrap();
     let file = directory.path().join("file");
     strata(&["man", "--dir", file.to_str().unwrap()], b"").expect(3);

@@ -1,16 +1,14 @@
 //! Arguments of `strata bench`.
 
 use super::{Api, units};
-use clap::{Args, Subcommand, ValueEnum};
-use std::path::PathBuf;
+use clap::{Args, Subcommand};
 
 #[derive(Debug, Subcommand)]
 #[command(after_help = "Examples:
   strata bench put --clients 64 --seconds 5
   strata bench get
   strata bench batch-put --clients 16 --batch 64
-  strata bench put --rate 2000 --clients 256   a fixed rate, latency from the scheduled time
-  strata bench noop                            this machine's upper bound")]
+  strata bench put --rate 2000 --clients 256   a fixed rate, latency from the scheduled time")]
 pub enum BenchCommand {
     /// Write random keys, then read back and verify a sample.
     #[command(after_help = "Examples:
@@ -24,8 +22,7 @@ The keys stay in the cluster; they contain `strata-bench-`.")]
     /// Read random keys, written before the measurement starts, and verify every response.
     #[command(after_help = "Examples:
   strata bench get
-  strata bench get --clients 1 --keys 1000
-  strata bench get --target etcd --endpoints 127.0.0.1:22379   run the same load against etcd")]
+  strata bench get --clients 1 --keys 1000")]
     Get(LoadArgs),
     /// Write batches of random keys, each within one region, then verify a sample. Throughput is
     /// counted in keys.
@@ -59,26 +56,16 @@ The keys stay in the cluster; they contain `strata-bench-`.")]
     /// verify the total. Conflicts are retried. --keys is the number of accounts, and --value-size
     /// is ignored.
     #[command(after_help = "Examples:
-  strata bench transfer --clients 64 --keys 10000
-  strata bench transfer --clients 64 --keys 10000 --target etcd --endpoints 127.0.0.1:22379")]
+  strata bench transfer --clients 64 --keys 10000")]
     Transfer(TxnLoadArgs),
     /// Get timestamps over one stream, which batches concurrent calls, and verify that they
     /// increase. Options for keys and values are ignored.
     #[command(after_help = "Examples:
   strata bench timestamp --clients 256")]
     Timestamp(LoadArgs),
-    /// Iterate over a local data engine in one thread, without a server, as a baseline for scans.
-    #[command(after_help = "Examples:
-  strata bench iterator
-  strata bench iterator --limit 100 --seconds 5 --dir /var/tmp")]
-    Iterator(IteratorArgs),
-    /// Measure the highest throughput that this machine allows, using a server that returns
-    /// constant responses.
-    #[command(after_help = "Examples:
-  strata bench noop --clients 256")]
-    Noop(LoadArgs),
 }
 
+/// The options of every load.
 #[derive(Debug, Clone, Args)]
 pub struct LoadArgs {
     /// Number of concurrent requests. With --rate, this is an upper limit.
@@ -93,17 +80,14 @@ pub struct LoadArgs {
     /// Number of distinct keys.
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1..=100_000_000))]
     pub keys: u64,
-    /// Keep all keys in one region instead of spreading them; etcd has no regions.
+    /// Keep all keys in one region instead of spreading them.
     #[arg(long)]
     pub single_region: bool,
-    /// Protocol of the endpoints.
-    #[arg(long, value_enum, default_value_t = Target::Strata)]
-    pub target: Target,
     /// Skip loading: the keys were written by an earlier run of the same kind with the same --keys,
     /// --value-size and --single-region.
     #[arg(long)]
     pub loaded: bool,
-    /// Connections to each node. Batched StrataKV requests all use one of them.
+    /// Connections to each node. Batched requests all use one of them.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=1024))]
     pub connections: u64,
     /// Load generator threads; 0 means one per two CPUs, like a node's network threads.
@@ -147,42 +131,6 @@ pub struct ScanArgs {
     pub limit: u64,
 }
 
-#[derive(Debug, Clone, Args)]
-pub struct IteratorArgs {
-    /// Keys to read from each start position.
-    #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u64).range(1..=100_000))]
-    pub limit: u64,
-    /// Duration of the measurement, in seconds or with a unit, such as 5m.
-    #[arg(long, default_value_t = 10, value_parser = units::seconds(1..=86_400))]
-    pub seconds: u64,
-    /// Value size, in bytes or with a unit, such as 4KiB.
-    #[arg(long, default_value_t = 256, value_parser = units::bytes(0..=8_000_000))]
-    pub value_size: u64,
-    /// Number of distinct keys; at least --limit.
-    #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1..=100_000_000))]
-    pub keys: u64,
-    /// Where to create the engine's temporary directory (default: the system's temporary
-    /// directory).
-    #[arg(long)]
-    pub dir: Option<PathBuf>,
-}
-
-/// The kind of server that a benchmark runs against.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Target {
-    /// StrataKV.
-    Strata,
-    /// An etcd cluster. The benchmarks use Put, a linearizable single-key Range, and Txn for
-    /// transfers.
-    Etcd,
-}
-
-#[derive(Debug, Args)]
-pub struct NoopServerArgs {
-    #[arg(long)]
-    pub value_size: u64,
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -224,7 +172,6 @@ mod tests {
             &["batch-get", "--batch", "0"],
             &["batch-get", "--batch", "1025"],
             &["scan", "--limit", "0"],
-            &["iterator", "--limit", "0"],
         ] {
             assert!(parse(wrong).is_err(), "{wrong:?}");
         }

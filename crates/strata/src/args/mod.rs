@@ -24,7 +24,7 @@ use std::path::PathBuf;
 
 pub use access::{AuthCommand, GrantArgs, KeyspaceCommand, UserCommand};
 pub use backup::{BackupCommand, FollowArgs, RestoreArgs, S3Args, ScopeArgs, UndoArgs, backup_id};
-pub use bench::{BenchCommand, IteratorArgs, LoadArgs, NoopServerArgs, Target};
+pub use bench::{BenchCommand, LoadArgs};
 pub use bulk::{CsvColumns, Dialect, ExportArgs, ImportArgs, Rows};
 pub use cert::{CertArgs, CertCommand};
 pub use check::CheckArgs;
@@ -245,9 +245,6 @@ pub enum Command {
     #[command(after_help = "Examples:
   strata version")]
     Version,
-    /// The server that `bench noop` measures.
-    #[command(hide = true)]
-    NoopServer(NoopServerArgs),
     /// Runs the command of `lock`, and ends its processes before the lock expires.
     #[command(hide = true)]
     LockGuard(GuardArgs),

@@ -2,7 +2,7 @@
 
 mod access;
 mod backup;
-mod bench;
+pub(crate) mod bench;
 mod cert;
 mod check;
 mod config;
@@ -61,7 +61,6 @@ pub fn run(cli: Cli) -> Outcome {
         Command::Completions { shell } => manual::completions(shell),
         Command::Man { dir } => manual::pages(&global, dir.as_deref()),
         Command::Version => manual::version(&global),
-        Command::NoopServer(args) => bench::noop::serve(args),
     }
 }
 

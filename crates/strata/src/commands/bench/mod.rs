@@ -1,24 +1,19 @@
-//! `strata bench`: a load generator. It includes a no-op server, which is used to measure the
-//! generator's own maximum throughput.
+//! `strata bench`: a load generator.
 //!
 //! 1. `plan` spreads keys over all regions, and derives values from a seed.
 //! 2. `load` runs one task per client, each with one request in flight. `kind` chooses the keys of
 //!    each call, `schedule` decides when it is sent, and a `target` sends it.
 //! 3. `report` prints throughput, latency percentiles, errors and bytes written.
 //!
-//! `bench noop` runs the same load against a process that returns constant responses (`noop`), and
-//! `--target etcd` runs it against an etcd cluster (`server`, `etcd`). `bench iterator` reads an
-//! engine without a server (`iterator`). `txn` implements the transactional loads.
+//! The target here is a StrataKV cluster (`server`, and `txn` for the transactional loads).
+//! `strata-dev bench` runs the same generator against other targets.
 //!
 //! Every response is verified: a get compares the whole value, and after a run of puts, a sample of
 //! the acknowledged keys is read back.
 
-mod etcd;
-mod iterator;
 mod key_set;
 mod kind;
 mod load;
-pub mod noop;
 mod plan;
 mod report;
 mod schedule;
@@ -27,16 +22,18 @@ mod target;
 mod txn;
 mod usage;
 
-use crate::args::{self, BenchCommand, Format, Global, LoadArgs};
+use crate::args::{BenchCommand, Format, Global, LoadArgs};
 use crate::exit::{Context, Failure, Outcome};
-use kind::Kind;
 use load::Results;
-use plan::Plan;
 use report::Report;
-use server::Server;
 use std::collections::BTreeSet;
-use target::Target;
 use usage::Usage;
+
+pub use kind::Kind;
+pub use plan::Plan;
+pub use server::Server;
+pub use target::{CallResult, Target};
+pub use txn::after_transfer;
 
 /// Number of keys that are read back after a run of puts.
 const SAMPLE: u64 = 1000;
@@ -75,12 +72,7 @@ pub fn run(global: &Global, command: BenchCommand) -> Outcome {
         BenchCommand::TxnPut(args) => (Kind::TxnPut(args.api), args.load),
         BenchCommand::Transfer(args) => (Kind::Transfer(args.api), args.load),
         BenchCommand::Timestamp(args) => (Kind::Timestamp, args),
-        BenchCommand::Iterator(args) => return iterator::run(global.format, &args),
-        BenchCommand::Noop(args) => return noop::run(global.format, args),
     };
-    if args.target == args::Target::Etcd {
-        return etcd::run(global.format, &global.endpoints, kind, &args);
-    }
     runtime(&args)?.block_on(async {
         let server = Server::connect(global, kind, &args).await?;
         let scheduler = server.scheduler().expect("a cluster has a scheduler");

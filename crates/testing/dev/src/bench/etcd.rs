@@ -9,15 +9,13 @@
 //! endpoint until the operation times out. Retrying a put is safe because puts are idempotent.
 //! Retrying a conditional put is safe because its condition fails once it has been applied.
 
-use super::target::{CallResult, Target};
-use super::txn::after_transfer;
-use super::{Kind, Plan, run_load, runtime};
-use crate::args::{Format, LoadArgs};
-use crate::exit::{Failure, Outcome};
 use bytes::Bytes;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
+use strata::Format;
+use strata::bench::{CallResult, Kind, LoadArgs, Plan, Target, after_transfer, run_load, runtime};
+use strata::exit::{Failure, Outcome};
 use strata_client::{Connection, Options};
 use tokio::task::JoinSet;
 use tonic::Status;

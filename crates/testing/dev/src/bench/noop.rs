@@ -4,21 +4,21 @@
 //! It shows the highest throughput that the client, gRPC and this machine allow. It uses the same
 //! network code and settings as a node, but has no store. It runs as a child process.
 
-use super::{Kind, Plan, Server, run_load, runtime};
-use crate::args::{Format, LoadArgs, NoopServerArgs};
-use crate::exit::{Failure, Outcome};
-use crate::signals::end_with_parent;
+use super::args::NoopServerArgs;
 use bytes::Bytes;
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
+use strata::bench::{Kind, LoadArgs, Plan, Server, run_load, runtime};
+use strata::exit::{Failure, Outcome};
+use strata::{Format, end_with_parent};
 use strata_client::{Options, RawClient};
 use strata_proto::tikvpb::batch_commands_request::request::Cmd as Batched;
 use strata_proto::tikvpb::batch_commands_response::{self, response::Cmd};
 use strata_proto::tikvpb::{BatchCommandsRequest, BatchCommandsResponse};
 use strata_proto::{kvrpcpb, metapb, pdpb, rpc};
-use strata_server::config::Config;
+use strata_server::config::{Config, ENVIRONMENT_PREFIX};
 use strata_server::{Handlers, add_handlers};
 use tokio_stream::StreamExt;
 use tonic::codegen::BoxStream;
@@ -66,7 +66,12 @@ impl Child {
     pub fn start(value_size: u64) -> Result<Self, Failure> {
         let mut command = Command::new(std::env::current_exe()?);
         command
-            .args(["noop-server", "--value-size", &value_size.to_string()])
+            .args([
+                "bench",
+                "noop-server",
+                "--value-size",
+                &value_size.to_string(),
+            ])
             .stdin(Stdio::null())
             .stdout(Stdio::piped());
         end_with_parent(&mut command);
@@ -102,8 +107,10 @@ impl Drop for Child {
 
 /// Prints the server's address as the first line on stdout, and serves until the process is killed.
 pub fn serve(args: NoopServerArgs) -> Outcome {
-    let (config, _) =
-        Config::load(None, crate::environment::settings()?).map_err(Failure::error)?;
+    let settings = std::env::vars_os()
+        .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()))
+        .filter(|(name, _)| name.starts_with(ENVIRONMENT_PREFIX));
+    let (config, _) = Config::load(None, Vec::from_iter(settings)).map_err(Failure::error)?;
     // Use the same runtime settings as a node.
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(strata_server::network_threads(&config))

@@ -1,19 +1,19 @@
-//! `strata bench iterator`: fills a temporary data engine and iterates over it on one thread.
+//! `strata-dev bench iterator`: fills a temporary data engine and iterates over it on one thread.
 //!
 //! This shows the lowest possible cost of a scan, because no server is involved. The engine and its
 //! encoding are the same as on a node with default settings. As in `bench scan`, each scan starts
 //! at a random key and its result is verified.
 
-use super::{Kind, Plan, command_line};
-use crate::args::{Format, IteratorArgs};
-use crate::exit::{Failure, Outcome};
-use crate::output;
+use super::args::IteratorArgs;
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use serde_json::json;
 use std::ops::ControlFlow;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
+use strata::bench::{Kind, Plan, command_line};
+use strata::exit::{Failure, Outcome};
+use strata::{Format, output};
 use strata_proto::stratapb::RawSpace;
 use strata_storage::keys;
 use strata_storage::{
@@ -49,7 +49,6 @@ struct Visited {
 /// A usage error if `--limit` exceeds `--keys`, exit code 1 if a scan returns wrong data, and an
 /// error if the engine or its directory fails.
 pub fn run(format: Format, args: &IteratorArgs) -> Outcome {
-    crate::processor::check()?;
     if args.keys < args.limit {
         return Err(Failure::CommandLine(format!(
             "--keys {} is less than --limit {}: raise --keys",
