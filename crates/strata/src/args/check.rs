@@ -14,11 +14,10 @@ use std::path::PathBuf;
 Clients run put, get, delete, append, compare-and-swap, scan, batch write and delete-range
 operations on shared test keys in up to eight regions, and the history is then verified.
 During the run, all stores are polled to check that no region has two leaders in one term.
-Afterwards, each region's replicas must converge within 10 seconds, on the test keys and, where
-no other client is writing, on all other keys. Test keys contain `strata-check-` and are deleted
-at the end. Nodes may be killed, partitioned or restarted during the run; any violations found
-so far are always reported. Ctrl-C ends the workload early, and the history so far is verified;
-a second Ctrl-C exits at once.
+Afterwards, those regions' replicas are compared, as by `strata region verify`. Test keys contain
+`strata-check-` and are deleted at the end. Nodes may be killed, partitioned or restarted during
+the run; any violations found so far are always reported. Ctrl-C ends the workload early, and the
+history so far is verified; a second Ctrl-C exits at once.
 
 With --txn, clients transfer money between accounts in every locking and commit mode, abandon some
 commits, and audit the total. Each read must return the last commit at or before its timestamp,

@@ -8,7 +8,7 @@
 //!    fails.
 //! 4. The checker searches for an order that explains every response
 //!    ([`strata_checker::linearizability`]).
-//! 5. The replicas of each region must converge (`replicas`).
+//! 5. The replicas of each region must hold the same data (`replicas`).
 //! 6. The keys are deleted.
 //!
 //! A failed operation is removed from the history if the client library guarantees that it was not
@@ -17,7 +17,8 @@
 //!
 //! Invariants
 //! * Violations are reported even if the cluster cannot be reached at the end.
-//! * Each step after the load has a time limit; together they take less than a minute.
+//! * Each step after the load has a time limit, except that the comparison of replicas continues
+//!   as long as they make progress.
 //! * Multi-key operations are not atomic if region ranges change during the run. In that case, only
 //!   single-key violations count.
 //!

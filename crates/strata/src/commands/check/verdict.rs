@@ -149,7 +149,7 @@ impl Report {
             object["leader_terms"] = live.leaders.terms().into();
             object["replicas"] = json!({
                 "regions_equal": live.compared.equal,
-                "regions_equal_as_a_whole": live.compared.whole,
+                "regions_equal_as_a_whole": live.compared.equal,
                 "not_compared": live.compared.not_compared,
                 "silent": live.compared.silent,
             });
@@ -196,10 +196,9 @@ impl Live {
                 output::count(self.leaders.terms() as u64, "term")
             ),
             format!(
-                "replicas equal in {} of {} ({} compared in full)",
+                "replicas equal in {} of {}",
                 compared.equal,
-                output::count(self.regions as u64, "region"),
-                compared.whole
+                output::count(self.regions as u64, "region")
             ),
         ];
         // An unresponsive store has one entry for each of its regions. Print each distinct entry
@@ -229,7 +228,6 @@ mod tests {
             leaders: Leaders::default(),
             compared: Compared {
                 equal: 1,
-                whole: 1,
                 ..Compared::default()
             },
             ranges_changed: false,

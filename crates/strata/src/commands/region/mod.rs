@@ -5,7 +5,7 @@ mod merge;
 mod move_peer;
 mod replica;
 mod split;
-mod verify;
+pub mod verify;
 
 use crate::args::{Global, RegionCommand};
 use crate::connect::connect;

@@ -163,12 +163,16 @@ fn verdict((_, result): &Compared) -> &'static str {
 }
 
 fn problems((id, result): &Compared) -> Vec<String> {
-    let done = match result {
-        Ok(done) => done,
-        Err(error) => return vec![format!("region {id} was not compared: {error}")],
-    };
-    let lines = done.replicas.iter().filter_map(|replica| {
-        let store = format!("region {id}: store {}", replica.store_id);
+    match result {
+        Ok(done) => Vec::from_iter(describe(done).map(|line| format!("region {id}: {line}"))),
+        Err(error) => vec![format!("region {id} was not compared: {error}")],
+    }
+}
+
+/// Returns a line for each replica that was not compared, and for all others if they differ.
+pub fn describe(done: &Comparison) -> impl Iterator<Item = String> {
+    done.replicas.iter().filter_map(|replica| {
+        let store = format!("store {}", replica.store_id);
         let Some(crc64) = replica.crc64 else {
             let error = replica.error.replace(char::is_control, " ");
             return Some(format!("{store} was not compared: {error}"));
@@ -182,8 +186,7 @@ fn problems((id, result): &Compared) -> Vec<String> {
         Some(format!(
             "{store} {role}: {keys} with checksum {crc64:016x} at index {index}"
         ))
-    });
-    lines.collect()
+    })
 }
 
 fn to_json(compared @ (id, result): &Compared) -> Value {
