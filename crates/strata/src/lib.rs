@@ -17,6 +17,7 @@ mod environment;
 pub mod exit;
 mod figures;
 mod http_get;
+mod job;
 pub mod output;
 mod output_file;
 mod parser;

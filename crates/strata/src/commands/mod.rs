@@ -22,7 +22,7 @@ mod why;
 
 use crate::args::{Cli, Command};
 use crate::exit::{Context, Outcome};
-use crate::{build_info, environment, processor};
+use crate::{build_info, environment, job, processor};
 
 /// Runs the command that `cli` names.
 pub fn run(cli: Cli) -> Outcome {
@@ -37,7 +37,7 @@ pub fn run(cli: Cli) -> Outcome {
         Command::Kv(args) => block_on(kv::run(&global, args)),
         Command::Txn(args) => block_on(txn::run(&global, args)),
         Command::Lock(args) => block_on(lock::run(&global, &args)),
-        Command::LockGuard(args) => lock::guard::run(&args),
+        Command::LockGuard(args) => job::guard::run(&args),
         Command::Status => block_on(status::run(&global)),
         Command::Why(args) => block_on(why::run(&global, &args)),
         Command::Slow(args) => block_on(slow::run(&global, &args)),

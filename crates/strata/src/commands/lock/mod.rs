@@ -1,10 +1,6 @@
 //! `strata lock`: runs a command while holding a lock.
 
-mod descendants;
-pub mod guard;
-mod job;
 mod renewal;
-mod terminal;
 
 use std::time::Duration;
 
@@ -17,10 +13,10 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use super::kv::space::Space;
 use crate::args::{Api, Global, LockArgs};
 use crate::exit::{Failure, Outcome};
+use crate::job::Job;
+use crate::job::guard::{Report, now_ms, survival};
 use crate::signals::{Hangup, Stop, die_of, is_ignored};
 use crate::{output, text};
-use guard::{Report, now_ms, survival};
-use job::Job;
 use renewal::{RETRY_PAUSE, is_transient, renew_until_lost};
 
 /// If the guard has not reported this long after the lock's TTL has passed, it counts as failed.

@@ -1,6 +1,10 @@
 //! Starts the guard process, which runs the command of `strata lock`. If the guard fails, this
 //! module kills the command and its descendants itself.
 
+mod descendants;
+pub mod guard;
+mod terminal;
+
 use std::io::{self, IsTerminal};
 use std::os::fd::{AsFd, AsRawFd};
 use std::os::unix::process::CommandExt;
@@ -15,9 +19,8 @@ use nix::unistd::{Pid, getpgrp, tcgetpgrp};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 
-use super::descendants;
-use super::guard::Report;
 use crate::args::LockArgs;
+use guard::Report;
 
 /// A guarded command. Dropping it makes the guard kill the command.
 pub struct Job {
