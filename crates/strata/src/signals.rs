@@ -32,6 +32,8 @@ pub struct Stop {
     interrupt: Signal,
     hangup: Option<Signal>,
     hangup_stops: bool,
+    /// The signals that were ignored before the handlers were installed.
+    ignored: Vec<SignalNumber>,
 }
 
 impl Stop {
@@ -41,6 +43,7 @@ impl Stop {
     /// If a handler cannot be installed.
     pub fn new(hangup: Hangup) -> std::io::Result<Self> {
         Ok(Self {
+            ignored: Vec::from_iter(SignalNumber::iterator().filter(|&signal| is_ignored(signal))),
             terminate: signal(SignalKind::terminate())?,
             interrupt: signal(SignalKind::interrupt())?,
             hangup_stops: hangup == Hangup::Stops || std::io::stderr().is_terminal(),
@@ -53,11 +56,21 @@ impl Stop {
 
     /// Waits until a signal tells the process to stop.
     pub async fn wait(&mut self) {
-        self.next().await;
+        self.receive().await;
     }
 
-    /// Like [`Self::wait`], and returns the signal.
+    /// Returns the next signal that would have killed the process without these handlers. For
+    /// example, a script starts its background jobs with SIGINT ignored, so that one is skipped.
     pub async fn next(&mut self) -> SignalNumber {
+        loop {
+            let signal = self.receive().await;
+            if !self.ignored.contains(&signal) {
+                return signal;
+            }
+        }
+    }
+
+    async fn receive(&mut self) -> SignalNumber {
         loop {
             let hangup = async {
                 match &mut self.hangup {

@@ -17,9 +17,9 @@ use strata_tests::{
 const HOLD: &str = "setsid sh -c 'echo $STRATA_LOCK_TOKEN; exec cat'; exit 9";
 
 /// Starts a process in another session, and prints its ID once it is there.
-const DAEMON: &str = "echo $(setsid -f sh -c 'echo $$; exec sleep 600 <&- >&- 2>&-')";
+pub const DAEMON: &str = "echo $(setsid -f sh -c 'echo $$; exec sleep 600 <&- >&- 2>&-')";
 
-async fn one_node() -> Cluster {
+pub async fn one_node() -> Cluster {
     let options = ClusterOptions {
         nodes: 1,
         ..ClusterOptions::default()
@@ -75,13 +75,13 @@ impl Script {
 }
 
 /// Returns the state of a process, such as `T` if it is stopped, or `None` if it has ended.
-fn state(process: Pid) -> Option<char> {
+pub fn state(process: Pid) -> Option<char> {
     let stat = std::fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
     let state = stat.rsplit_once(") ")?.1.chars().next();
     state.filter(|state| !"ZX".contains(*state))
 }
 
-async fn await_state(process: Pid, expected: Option<char>) {
+pub async fn await_state(process: Pid, expected: Option<char>) {
     eventually("the state of a process", async || {
         let found = state(process);
         (found == expected).then_some(()).ok_or(found)
@@ -361,6 +361,11 @@ async fn signal_ends_a_job_whose_process_group_is_stopped() {
 fn at_terminal(cluster: &Cluster, job: &str, typed: &str) -> String {
     let session =
         r#""$BINARY" lock job --ttl 1h --timeout 2m -- sh -c "$JOB"; read c; echo "then $c""#;
+    session_at_terminal(cluster, session, job, typed)
+}
+
+/// Like [`at_terminal`], for any `session` that runs `$JOB` through `$BINARY`.
+pub fn session_at_terminal(cluster: &Cluster, session: &str, job: &str, typed: &str) -> String {
     let mut terminal = Command::new("timeout")
         .args([
             &DEADLINE.as_secs().to_string(),

@@ -15,3 +15,4 @@ mod txn_cli;
 mod txn_operator;
 mod up_terminal;
 mod watch;
+mod watch_command;

@@ -277,14 +277,6 @@ async fn command_runs_at_the_start_and_once_after_the_changes_during_a_run() {
     commit(&txn, "other", Some("not watched")).await;
     commit(&txn, "config/b", None).await;
     assert_eq!(input(), json!([]));
-    end_run();
-    // The command writes to the same output as the watch, and would keep it open. It must therefore
-    // end before the watch is killed.
-    eventually("the end of the run", || async {
-        anyhow::ensure!(!gate.exists(), "the command still runs");
-        Ok(())
-    })
-    .await;
     watcher.process.kill();
 
     for (flags, code, advice) in [

@@ -1,7 +1,7 @@
 //! Arguments of `strata lock`.
 
 use super::{access, units};
-use clap::Args;
+use clap::{Args, ValueEnum};
 use std::ffi::OsString;
 
 #[derive(Debug, Args)]
@@ -54,15 +54,24 @@ pub struct LockArgs {
 
 #[derive(Debug, Args)]
 pub struct GuardArgs {
-    /// The file descriptor that leads to `strata lock`.
+    /// The file descriptor that leads to `strata`.
     pub socket: u16,
     /// The file descriptor of a timer that expires with the lock.
     pub timer: u16,
     /// The size of the command's words on the socket, where zero bytes separate them.
     pub command_bytes: usize,
-    /// The value of --grace.
+    /// The descendants that may outlive the command.
+    #[arg(value_enum)]
+    pub spared: Spared,
+    /// The seconds from SIGTERM to SIGKILL.
     pub grace: Option<u64>,
-    /// Spare no descendant.
-    #[arg(long)]
-    pub kill_detached: bool,
+}
+
+/// The descendants that keep running if a command ends by itself.
+#[derive(Debug, Clone, Copy, PartialEq, ValueEnum)]
+#[value(rename_all = "verbatim")]
+pub enum Spared {
+    Nothing,
+    Daemons,
+    All,
 }

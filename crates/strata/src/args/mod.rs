@@ -32,7 +32,7 @@ pub use cluster::{ClusterCommand, OperatorCommand, Setting, StoreCommand};
 pub use config::ConfigCommand;
 pub use debug::{DebugArgs, DebugCommand, Family, KeysArgs, RaftEngine, RecordsCommand};
 pub use kv::{KvArgs, KvCommand};
-pub use lock::{GuardArgs, LockArgs};
+pub use lock::{GuardArgs, LockArgs, Spared};
 pub use node::NodeArgs;
 pub use range::{DeleteArgs, DeleteRangeArgs, GetArgs, ListArgs, Listing, Prefix, ScanArgs};
 pub use region::RegionCommand;
@@ -245,7 +245,7 @@ pub enum Command {
     #[command(after_help = "Examples:
   strata version")]
     Version,
-    /// Runs the command of `lock`, and ends its processes before the lock expires.
+    /// Runs the command of `lock` or `txn watch`, and ends its processes in time.
     #[command(hide = true)]
     LockGuard(GuardArgs),
 }

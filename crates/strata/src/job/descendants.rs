@@ -13,7 +13,7 @@ use procfs::process::{Process, Stat, all_processes};
 /// How long killed processes may take to end. The cluster keeps a lock for 2 s after its TTL.
 const KILL_TIME: Duration = Duration::from_secs(1);
 const KILL_PAUSE: Duration = Duration::from_millis(5);
-/// Maximum number of processes that a message of `strata lock` lists by ID and name. It only counts
+/// Maximum number of processes that a message lists by ID and name. It only counts
 /// the rest.
 const NAMES_MAX: usize = 8;
 

@@ -1,7 +1,8 @@
-//! The guard: the command's parent process, which ends all its descendants before the lock expires.
+//! The guard: the command's parent process, which ends all its descendants when `strata` asks for
+//! that, is killed, or lets its lock expire.
 //!
-//! It has its own timer and process group, so it also acts while `strata lock` is stopped, or
-//! after that was killed. The command joins that group, so the guard blocks all signals.
+//! It has its own timer and process group, so it also acts while `strata` is stopped, or after that
+//! was killed. The command joins that group, so the guard blocks all signals.
 //!
 //! On its socket, the guard receives the command's words, and then one byte for each request to stop
 //! the command. It sends one [`Report`]. `strata lock` sets the timer directly, because messages
@@ -29,7 +30,7 @@ use serde::{Deserialize, Serialize};
 
 use super::descendants;
 use super::terminal::{self, Terminal};
-use crate::args::GuardArgs;
+use crate::args::{GuardArgs, Spared};
 use crate::exit::Outcome;
 use crate::output;
 use crate::signals::end_with_parent;
@@ -63,6 +64,8 @@ pub struct Report {
     pub error: Option<String>,
     /// Whether the lock's TTL passed without a renewal while the command or its descendants ran.
     pub has_expired: bool,
+    /// Whether the user pressed Ctrl-C while the job had the terminal, so that `strata` missed it.
+    pub is_interrupted: bool,
     /// Names a descendant that still runs.
     pub survivor: Option<String>,
     /// Names the command's descendants that were left running on purpose, because they have moved
@@ -83,7 +86,8 @@ pub fn run(args: &GuardArgs) -> Outcome {
         socket: unsafe { UnixStream::from_raw_fd(args.socket.into()) },
         timer: unsafe { TimerFd::from_raw_fd(args.timer.into()) },
         has_expired: false,
-        spares: !args.kill_detached,
+        is_interrupted: false,
+        spared: args.spared,
         command: 0,
         code: None,
         terminal: Terminal::open(),
@@ -92,11 +96,12 @@ pub fn run(args: &GuardArgs) -> Outcome {
     guard.socket.read_exact(&mut text)?;
     let words = Vec::from_iter(text.split(|byte| *byte == 0).map(OsStr::from_bytes));
     let error = guard.watch(&words, args.grace).err();
-    guard.spares &= error.is_none() && !guard.has_expired;
+    guard.spare_only_if(error.is_none() && !guard.has_expired);
     let report = Report {
         survivor: descendants::kill_all(|| guard.remaining()),
         spared: descendants::names(&guard.list().0),
         has_expired: guard.has_expired,
+        is_interrupted: guard.is_interrupted,
         code: guard.code,
         error: error.map(|error| format!("cannot run {}: {error}", words[0].display())),
     };
@@ -105,15 +110,21 @@ pub fn run(args: &GuardArgs) -> Outcome {
         .socket
         .write_all(&serde_json::to_vec(&report).expect("a report is JSON"));
     if let (Err(_), Some(survivor)) = (sent, &report.survivor) {
-        output::note(&format!("warning: {}", survival(survivor)));
+        warn_of(survivor);
+    }
+    if guard.spared == Spared::All {
+        return Ok(());
     }
     // Finally, kill the guard's whole process group, including the guard. That also ends any
     // processes of the job in this group that /proc has hidden.
     Ok(killpg(Pid::this(), Signal::SIGKILL).map_err(io::Error::from)?)
 }
 
-pub fn survival(survivor: &str) -> String {
-    format!("cannot stop {survivor}, which may belong to another user: it runs without the lock")
+/// Reports a process that has survived SIGKILL.
+pub fn warn_of(survivor: &str) {
+    output::note(&format!(
+        "warning: cannot stop {survivor}, which may belong to another user: it keeps running"
+    ));
 }
 
 struct Guard {
@@ -122,10 +133,10 @@ struct Guard {
     /// each renewal.
     timer: TimerFd,
     has_expired: bool,
-    /// Whether descendants in other sessions, such as daemons, may outlive the command. That is
-    /// allowed only if the command ends by itself, so an interrupting signal or the loss of the
-    /// lock clears this.
-    spares: bool,
+    is_interrupted: bool,
+    /// The descendants that may outlive the command. That is allowed only if the command ends by
+    /// itself, so an interrupting signal or the loss of the lock resets this.
+    spared: Spared,
     /// The command's process ID, and its exit code once it has ended.
     command: i32,
     code: Option<u8>,
@@ -159,7 +170,7 @@ impl Guard {
             }
             if must_stop {
                 self.socket.read_exact(&mut [0])?;
-                (is_stopping, self.spares) = (true, false);
+                (is_stopping, self.spared) = (true, Spared::Nothing);
                 terminate(&self.list().1);
             }
             self.read_signals(&signals)?;
@@ -179,7 +190,7 @@ impl Guard {
                 // the disk.
                 detach_end_ms = detach_end_ms.min(now_ms() + DETACH_MS);
                 let is_busy = remaining.iter().any(|stat| matches!(stat.state, 'R' | 'D'));
-                if self.spares && is_busy && now_ms() < detach_end_ms {
+                if self.spared == Spared::Daemons && is_busy && now_ms() < detach_end_ms {
                     wait_ms = DETACH_WAIT_MS;
                 } else if !std::mem::replace(&mut is_stopping, true) {
                     terminate(&remaining);
@@ -203,26 +214,34 @@ impl Guard {
                 // Daemons are spared only if the command ends by itself. A signal from outside,
                 // such as Ctrl-C, rules that out, even if the command traps it and exits normally.
                 // A signal from the command itself, as when it cleans up with `kill 0`, does not.
-                _ => {
+                signal => {
                     let sender = info.ssi_pid as i32;
-                    self.spares &= [self.command, Pid::this().as_raw()].contains(&sender);
+                    self.spare_only_if([self.command, Pid::this().as_raw()].contains(&sender));
+                    self.is_interrupted |=
+                        signal == Signal::SIGINT && info.ssi_code == libc::SI_KERNEL;
                 }
             }
         }
         Ok(())
     }
 
+    fn spare_only_if(&mut self, condition: bool) {
+        if !condition {
+            self.spared = Spared::Nothing;
+        }
+    }
+
     /// Returns two lists of the command's descendants: the daemons that may keep running after the
     /// job, and the processes that must end.
     fn list(&self) -> (Vec<Stat>, Vec<Stat>) {
         let all = descendants::list(&[]).into_iter();
-        all.partition(|stat| self.spares && descendants::is_detached(stat))
+        all.partition(|stat| self.spared == Spared::Daemons && descendants::is_detached(stat))
     }
 
     /// Lists the descendants that must still end, or returns `None` if all have. The list is empty
     /// if /proc hides them.
     fn remaining(&mut self) -> Option<Vec<Stat>> {
-        if self.reap() {
+        if self.reap() || self.spared == Spared::All {
             return None;
         }
         let (spared, others) = self.list();
@@ -239,12 +258,15 @@ impl Guard {
             match unsafe { libc::waitpid(-1, &mut status, libc::WNOHANG) } {
                 ..0 => return true,
                 0 => return false,
-                pid if libc::WIFSTOPPED(status) => self.spares &= !terminal::resume(pid, status),
+                pid if libc::WIFSTOPPED(status) => {
+                    self.is_interrupted |= terminal::resume(pid, status);
+                    self.spare_only_if(!self.is_interrupted);
+                }
                 pid if pid == self.command => {
                     let status = ExitStatus::from_raw(status);
                     let code = status.code().unwrap_or(128 + status.signal().unwrap_or(0));
                     self.code.get_or_insert(code as u8);
-                    self.spares &= status.signal().is_none();
+                    self.spare_only_if(status.signal().is_none());
                 }
                 _ => {}
             }

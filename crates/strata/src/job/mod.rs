@@ -1,26 +1,34 @@
-//! Starts the guard process, which runs the command of `strata lock`. If the guard fails, this
-//! module kills the command and its descendants itself.
+//! Runs a user's command so that none of its processes outlives `strata`, or the lock that it holds.
+//! `strata lock` and `strata txn watch` both run their commands this way.
+//!
+//! This module starts the `guard`, a second process that is the command's parent. If the guard fails,
+//! it kills the command's descendants itself, provided that the caller has made this process a
+//! subreaper (`descendants`).
 
 mod descendants;
 pub mod guard;
 mod terminal;
 
-use std::io::{self, IsTerminal};
+use std::ffi::OsString;
+use std::io;
 use std::os::fd::{AsFd, AsRawFd};
 use std::os::unix::process::CommandExt;
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::time::Duration;
 
 use nix::fcntl::{FcntlArg, FdFlag, fcntl};
-use nix::sys::prctl::set_child_subreaper;
 use nix::sys::signal::{SigHandler, SigSet, Signal, kill, signal};
 use nix::sys::timerfd::{ClockId, Expiration, TimerFd, TimerFlags, TimerSetTimeFlags};
-use nix::unistd::{Pid, getpgrp, tcgetpgrp};
+use nix::unistd::Pid;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 
-use crate::args::LockArgs;
+use crate::args::Spared;
 use guard::Report;
+
+/// If the guard has not reported this long after the job had to end, it counts as failed. This
+/// exceeds the second that a working guard may spend on a process that it cannot kill.
+pub const GUARD_TIME: Duration = Duration::from_millis(1500);
 
 /// A guarded command. Dropping it makes the guard kill the command.
 pub struct Job {
@@ -35,34 +43,37 @@ pub struct Job {
 }
 
 impl Job {
-    pub async fn start(args: &LockArgs, token: u64, deadline_ms: u64) -> io::Result<Self> {
+    /// Starts the command in `words`. `grace` is the seconds from SIGTERM to SIGKILL. The job is
+    /// killed at `deadline_ms`, if there is one. `configure` sets the command's input and
+    /// environment.
+    pub async fn start(
+        words: &[OsString],
+        spared: Spared,
+        grace: Option<u64>,
+        deadline_ms: Option<u64>,
+        configure: impl FnOnce(&mut Command),
+    ) -> io::Result<Self> {
         let inherited = descendants::list(&[]).iter().map(|stat| stat.pid).collect();
-        set_child_subreaper(true)?;
         let (socket, far) = std::os::unix::net::UnixStream::pair()?;
         socket.set_nonblocking(true)?;
         let mut socket = UnixStream::from_std(socket)?;
         fcntl(&far, FcntlArg::F_SETFD(FdFlag::empty()))?;
         let timer = TimerFd::new(ClockId::CLOCK_BOOTTIME, TimerFlags::empty())?;
-        set(&timer, deadline_ms)?;
+        if let Some(deadline_ms) = deadline_ms {
+            set(&timer, deadline_ms)?;
+        }
         // The guard runs the same binary. Start it through `/proc/self/exe`, which still works if
         // an upgrade has replaced or deleted the binary's file.
         let mut command = Command::new("/proc/self/exe");
-        // A user may kill `strata lock` or its command with `pkill -f`. The guard must survive
+        // A user may kill `strata` or its command with `pkill -f`. The guard must survive
         // that, in order to end the rest of the job. Its command line therefore contains neither
         // `strata` nor the command's words.
         command.arg0("guard").arg("lock-guard").process_group(0);
-        let words = args.command.join("\0".as_ref());
+        let words = words.join("\0".as_ref());
         command.args([far.as_fd(), timer.as_fd()].map(|fd| fd.as_raw_fd().to_string()));
-        command.arg(words.len().to_string());
-        command.args(args.grace.map(|seconds| seconds.to_string()));
-        command.args(args.kill_detached.then_some("--kill-detached"));
-        command.env("STRATA_LOCK_TOKEN", token.to_string());
-        if io::stdin().is_terminal() && tcgetpgrp(io::stdin()) != Ok(getpgrp()) {
-            // `strata lock` runs in the background of a terminal. If the command read from that
-            // terminal, the kernel would stop it while it holds the lock, so it gets an empty input
-            // instead.
-            command.stdin(Stdio::null());
-        }
+        command.args([words.len().to_string(), format!("{spared:?}")]);
+        command.args(grace.map(|seconds| seconds.to_string()));
+        configure(&mut command);
         // SAFETY: only async-signal-safe calls are made between fork and exec.
         unsafe {
             command.pre_exec(|| {
@@ -118,6 +129,16 @@ impl Job {
             error: Some("the command was killed, because its guard process failed".into()),
             ..Report::default()
         })
+    }
+
+    /// Waits until the job has ended, however long that takes, and returns the guard's report.
+    pub async fn end(&mut self) -> Report {
+        self.wait().await;
+        let report = self.finish(tokio::time::Instant::now() + GUARD_TIME).await;
+        if let Some(survivor) = &report.survivor {
+            guard::warn_of(survivor);
+        }
+        report
     }
 
     /// Kills the job's processes directly, without the guard's help. If any survives, returns a

@@ -1,6 +1,6 @@
-//! Lets the job of `strata lock` use the terminal, for example for a password prompt. The job runs
+//! Lets a job use the terminal, for example for a password prompt. The job runs
 //! in a background process group, and the guard makes one of the job's groups the foreground group
-//! only once that group tries to use the terminal. Until then, `strata lock` and the rest of its
+//! only once that group tries to use the terminal. Until then, `strata` and the rest of its
 //! pipeline keep the terminal.
 //!
 //! The kernel stops a background group that uses the terminal, with SIGTTIN or SIGTTOU. The guard
@@ -32,7 +32,7 @@ const SEARCH_PAUSE_MS: u64 = 1000;
 
 pub struct Terminal {
     file: File,
-    /// The process group of `strata lock`.
+    /// The process group of `strata`.
     owner: Pid,
     /// The process group to which the guard has most recently given the terminal.
     borrower: Option<Pid>,
@@ -74,7 +74,7 @@ impl Terminal {
         });
         let other = other.map(|stat| Pid::from_raw(stat.pgrp));
         if let Some(waiter) = self.is_needed.then(Pid::this).or(other) {
-            // Take the terminal only from `strata lock`, or from the process group that got it from
+            // Take the terminal only from `strata`, or from the process group that got it from
             // the guard. Any other foreground group is a shell (the user's, or one within the job)
             // or a command of such a shell, and must keep the terminal.
             if foreground == self.owner || Some(foreground) == self.borrower {
@@ -87,7 +87,7 @@ impl Terminal {
                 // Printing to the terminal can block. The guard must still kill the command when
                 // the lock expires, so another thread prints this message.
                 std::thread::spawn(|| {
-                    output::note("the command waits for the terminal, and holds the lock: run `fg`")
+                    output::note("the command is stopped until it gets the terminal: run `fg`")
                 });
             }
         }
@@ -98,7 +98,7 @@ impl Terminal {
             descendants::signal(&stopped, Signal::SIGCONT);
             trace(group);
             // If all processes of the foreground group have ended, Ctrl-C would reach nobody.
-            // Return the terminal to `strata lock` then.
+            // Return the terminal to `strata` then.
             if has_ended(group) {
                 let _ = tcsetpgrp(&self.file, self.owner);
             }
@@ -167,7 +167,7 @@ fn has_ended(group: Pid) -> bool {
 
 impl Drop for Terminal {
     fn drop(&mut self) {
-        // Return the terminal to `strata lock` if its foreground process group is the one that got
+        // Return the terminal to `strata` if its foreground process group is the one that got
         // it from the guard, or has ended. Otherwise, a shell may have taken the terminal back, and
         // must keep it.
         let is_ours = |group| Some(group) == self.borrower || has_ended(group);

@@ -2,26 +2,27 @@
 
 mod renewal;
 
+use std::io::{self, IsTerminal};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use nix::sys::prctl::set_child_subreaper;
 use nix::sys::signal::Signal;
+use nix::unistd::{getpgrp, tcgetpgrp};
 use strata_client::TxnClient;
 use strata_client::txn::{LockError, LockOptions, LockWaiter};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::kv::space::Space;
-use crate::args::{Api, Global, LockArgs};
+use crate::args::{Api, Global, LockArgs, Spared};
 use crate::exit::{Failure, Outcome};
-use crate::job::Job;
-use crate::job::guard::{Report, now_ms, survival};
-use crate::signals::{Hangup, Stop, die_of, is_ignored};
+use crate::job::guard::{Report, now_ms, warn_of};
+use crate::job::{GUARD_TIME, Job};
+use crate::signals::{Hangup, Stop, die_of};
 use crate::{output, text};
 use renewal::{RETRY_PAUSE, is_transient, renew_until_lost};
 
-/// If the guard has not reported this long after the lock's TTL has passed, it counts as failed.
-/// This exceeds the second that a working guard may spend on a process that it cannot kill.
-const GUARD_TIME: Duration = Duration::from_millis(1500);
 /// If a signal interrupts `strata lock` while it waits for the lock, it spends at most this long on
 /// deleting its place in the lock's queue.
 const LEAVE_TIME: Duration = Duration::from_secs(5);
@@ -72,24 +73,13 @@ async fn acquire_unless_stopped<'a>(
     key: &'a [u8],
     args: &LockArgs,
 ) -> Result<(Lease<'a>, Stop), Failure> {
-    // A signal that was ignored when this process started must not end the wait. For example, a
-    // script starts its background jobs with SIGINT ignored.
-    let ignored = Vec::from_iter(Signal::iterator().filter(|&signal| is_ignored(signal)));
     let mut stop = Stop::new(Hangup::Stops)?;
-    let stopped = async {
-        loop {
-            let signal = stop.next().await;
-            if !ignored.contains(&signal) {
-                break signal;
-            }
-        }
-    };
     let ending = tokio::select! {
         lease = Lease::acquire(client, key, args) => match lease {
             Ok(lease) => return Ok((lease, stop)),
             Err(failure) => Err(failure),
         },
-        signal = stopped => Ok(signal),
+        signal = stop.next() => Ok(signal),
     };
     // A signal or an error has ended the wait. The waiter's key in the lock's queue is now deleted
     // in the background, so give that time to finish before exiting.
@@ -112,7 +102,22 @@ async fn supervise(
     // command, which runs in another process group.
     let _suspend = signal(SignalKind::from_raw(Signal::SIGTSTP as i32))?;
     let ttl_ms = lease.ttl.as_millis() as u64;
-    let mut job = Job::start(args, lease.token, lease.acquired_ms + ttl_ms).await?;
+    set_child_subreaper(true).map_err(Failure::error)?;
+    let spared = match args.kill_detached {
+        true => Spared::Nothing,
+        false => Spared::Daemons,
+    };
+    let configure = |command: &mut Command| {
+        command.env("STRATA_LOCK_TOKEN", lease.token.to_string());
+        if io::stdin().is_terminal() && tcgetpgrp(io::stdin()) != Ok(getpgrp()) {
+            // `strata lock` runs in the background of a terminal. If the command read from that
+            // terminal, the kernel would stop it while it holds the lock, so it gets an empty input
+            // instead.
+            command.stdin(Stdio::null());
+        }
+    };
+    let deadline_ms = Some(lease.acquired_ms + ttl_ms);
+    let mut job = Job::start(&args.command, spared, args.grace, deadline_ms, configure).await?;
     let ended = async {
         loop {
             tokio::select! {
@@ -149,7 +154,7 @@ fn conclude(report: Report, loss: Option<String>) -> Outcome {
         ));
     }
     if let Some(survivor) = &report.survivor {
-        output::note(&format!("warning: {}", survival(survivor)));
+        warn_of(survivor);
     }
     let error = match (loss, report.survivor) {
         (Some(reason), None) => Some(format!("lost the lock, and stopped the command: {reason}")),

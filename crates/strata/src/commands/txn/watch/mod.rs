@@ -39,13 +39,12 @@ pub async fn run(global: &Global, space: Space<'_>, args: &WatchArgs) -> Outcome
     let mut events = client
         .watch_range(&range.start, &range.end, options)
         .await?;
-    if let [program, arguments @ ..] = command {
+    if !command.is_empty() {
         let on_change = OnChange {
             client,
             range,
             hex: space.hex,
-            program,
-            arguments,
+            command: command.iter().map(Into::into).collect(),
         };
         return on_change.follow(events).await;
     }
