@@ -45,6 +45,7 @@ pub mod bench {
 /// is the commit that the binary was built from, or empty.
 pub fn run_command_line(commit: &str) -> std::process::ExitCode {
     build_info::set_commit(commit);
+    signals::exit_on_signals_as_pid_1();
     let outcome = match parser::parse(&Vec::from_iter(std::env::args_os())) {
         Ok(cli) => commands::run(cli),
         Err(error) => exit::command_line(&error),

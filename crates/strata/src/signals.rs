@@ -6,9 +6,11 @@
 //! ignored.
 
 use crate::exit::{Failure, Outcome};
+use nix::libc;
 use nix::sys::signal::{SigHandler, Signal as SignalNumber};
 use nix::unistd::{Pid, getppid};
 use std::io::IsTerminal;
+use std::mem::MaybeUninit;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -115,7 +117,7 @@ pub fn end_with_parent(command: &mut Command) {
             nix::sys::prctl::set_pdeathsig(SignalNumber::SIGKILL)?;
             if getppid() != parent {
                 // The parent exited before `set_pdeathsig` took effect, so no signal will arrive.
-                return Err(std::io::Error::from_raw_os_error(nix::libc::ESRCH));
+                return Err(std::io::Error::from_raw_os_error(libc::ESRCH));
             }
             Ok(())
         });
@@ -132,6 +134,33 @@ pub fn die_of(signal: SignalNumber) -> ! {
     // which the kernel drops signals without a handler. Exit with the code that a shell would
     // report for the signal.
     std::process::exit(128 + signal as i32)
+}
+
+/// Makes the usual signals end the first process of a container too. The kernel drops that process's
+/// signals unless it has a handler, so `docker stop` would have to wait and then kill it.
+pub fn exit_on_signals_as_pid_1() {
+    extern "C" fn exit(signal: libc::c_int) {
+        let mut current = MaybeUninit::<libc::sigaction>::zeroed();
+        // SAFETY: both calls are async-signal-safe, and zeros are a valid `sigaction`.
+        unsafe {
+            // A command may catch the signal in order to clean up. Tokio's handler then replaces
+            // this one, but still calls it.
+            libc::sigaction(signal, std::ptr::null(), current.as_mut_ptr());
+            if current.assume_init().sa_sigaction == exit as *const () as usize {
+                libc::_exit(128 + signal);
+            }
+        }
+    }
+    for signal in [
+        SignalNumber::SIGTERM,
+        SignalNumber::SIGINT,
+        SignalNumber::SIGHUP,
+    ] {
+        if std::process::id() == 1 && !is_ignored(signal) {
+            // SAFETY: the handler is async-signal-safe.
+            let _ = unsafe { nix::sys::signal::signal(signal, SigHandler::Handler(exit)) };
+        }
+    }
 }
 
 /// Returns whether `signal` is ignored. In the kernel's `SigIgn` mask, the lowest bit is signal 1.

@@ -10,6 +10,7 @@ mod help_examples;
 mod import_export;
 mod keyspace;
 mod lock_command;
+mod pid_1;
 mod slow;
 mod txn_cli;
 mod txn_operator;
