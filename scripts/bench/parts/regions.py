@@ -172,14 +172,16 @@ def measure(run: Run, count: int) -> Figures:
 
 def first_read_ratio(run: Run, count: int) -> float:
     """The median latency of a get on a sleeping region, as a ratio to that of a put."""
-    def median_us(kind: str, *flags: str) -> float:
+    def median_us(kind: str, seconds: int, *flags: str) -> float:
         time.sleep(SLEEP_SECONDS)
-        row = cluster.bench(kind, 1, run.seconds, "--rate", str(SLEEPING_RATE), *flags, keys=count)
+        row = cluster.bench(kind, 1, seconds, "--rate", str(SLEEPING_RATE), *flags, keys=count)
         return float(dict(row["latency_us"])[50.0])
 
     with run.strata(regions=count) as cluster:
         cluster.bench("get", 1, 1, keys=count)
-        return median_us("get", "--loaded") / median_us("put")
+        # A load of puts first searches all regions for other keys, which wakes them. It runs so much
+        # longer that its median is still that of sleeping regions.
+        return median_us("get", run.seconds, "--loaded") / median_us("put", run.seconds + 10 * SLEEP_SECONDS)
 
 
 def target(name: str, value: float, limit: float, is_minimum: bool = False) -> list[str]:

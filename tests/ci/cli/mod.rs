@@ -12,6 +12,7 @@ mod keyspace;
 mod lock_command;
 mod pid_1;
 mod slow;
+mod test_keys;
 mod txn_cli;
 mod txn_operator;
 mod up_terminal;

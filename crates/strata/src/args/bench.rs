@@ -8,7 +8,11 @@ use clap::{Args, Subcommand};
   strata bench put --clients 64 --seconds 5
   strata bench get
   strata bench batch-put --clients 16 --batch 64
-  strata bench put --rate 2000 --clients 256   a fixed rate, latency from the scheduled time")]
+  strata bench put --rate 2000 --clients 256   a fixed rate, latency from the scheduled time
+
+The keys stay in the cluster. If their key space holds no other keys, they are spread over all
+regions, and contain `strata-bench-`. Otherwise, they all have the prefix `strata-bench/`, so the
+load begins on one region. --single-region always uses the first region.")]
 pub enum BenchCommand {
     /// Write random keys, then read back and verify a sample.
     #[command(after_help = "Examples:
@@ -17,7 +21,7 @@ pub enum BenchCommand {
   strata bench put --single-region --format json
   strata bench put --rate 2000
 
-The keys stay in the cluster; they contain `strata-bench-`.")]
+The keys stay in the cluster: see `strata bench --help`.")]
     Put(LoadArgs),
     /// Read random keys, written before the measurement starts, and verify every response.
     #[command(after_help = "Examples:

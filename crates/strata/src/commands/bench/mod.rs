@@ -75,11 +75,7 @@ pub fn run(global: &Global, command: BenchCommand) -> Outcome {
     };
     runtime(&args)?.block_on(async {
         let server = Server::connect(global, kind, &args).await?;
-        let scheduler = server.scheduler().expect("a cluster has a scheduler");
-        let plan = match kind {
-            Kind::Timestamp => Plan::without_regions(kind, 1, 0),
-            _ => Plan::over_regions(scheduler, kind, &args).await?,
-        };
+        let plan = Plan::new(&server, kind, &args).await?;
         run_load(global.format, "strata", server, kind, &plan, &args).await
     })
 }

@@ -5,11 +5,18 @@
 //! bytes, at an offset derived from i. Values therefore need no extra memory, and every reader can
 //! compute the value that it expects.
 //!
+//! A key is placed in a region by appending its name to the region's start, which may be a key of an
+//! application, such as `user:4`. That application's scans would then return it. If the key space
+//! holds other keys than the benchmark's, there is therefore only one partition, under a prefix.
+//!
 //! A scan load uses its own key names, which include the number of regions. Keys left by other runs
 //! therefore never appear in the middle of a scan's results.
 
 use super::kind::Kind;
-use crate::args::LoadArgs;
+use super::server::Server;
+use super::target::Target;
+use crate::args::{Api, LoadArgs};
+use crate::commands::region::routing_key;
 use crate::exit::Failure;
 use crate::spread;
 use bytes::Bytes;
@@ -25,6 +32,11 @@ const POOL_BYTES: usize = 256 << 10;
 /// An odd multiplier that spreads bits: 2^64 divided by the golden ratio.
 const SPREAD: u64 = 0x9E37_79B9_7F4A_7C15;
 
+/// The start of every key's name, if the keys are spread over the regions.
+pub const SPREAD_PREFIX: &str = "strata-bench-";
+/// The prefix of all keys, if the key space holds other keys.
+const CONFINED_PREFIX: &str = "strata-bench/";
+
 /// The keys and values of a run. Clones share the data.
 #[derive(Clone)]
 pub struct Plan {
@@ -36,6 +48,35 @@ pub struct Plan {
 }
 
 impl Plan {
+    /// Creates the plan for a cluster: over all its regions if no application uses the key space,
+    /// and otherwise under one prefix.
+    ///
+    /// # Errors
+    /// If the cluster cannot be read, or as for [`Self::over_regions`].
+    pub(super) async fn new(server: &Server, kind: Kind, args: &LoadArgs) -> Result<Self, Failure> {
+        let scheduler = server.scheduler().expect("a cluster has a scheduler");
+        let confined = |index| Bytes::from(name(CONFINED_PREFIX, kind, 1, index));
+        let is_confined = match kind {
+            Kind::Timestamp => return Ok(Self::without_regions(kind, 1, 0)),
+            // The first region starts with its key space, and not with an application's key.
+            _ if args.single_region => false,
+            // The keys are where the earlier run has put them, whatever was written since.
+            _ if args.loaded && !kind.is_write() => {
+                let first = server.get(&confined(0)).await;
+                first.map_err(Failure::error)?.is_some()
+            }
+            _ => server.holds_other_keys().await?,
+        };
+        if !is_confined {
+            return Self::over_regions(scheduler, kind, args).await;
+        }
+        let keyspace_id = (kind.api() == Some(Api::V2)).then_some(0);
+        let first = routing_key(&confined(0), keyspace_id, kind.api().is_some());
+        let regions = vec![scheduler.region(&first).await?];
+        let keys = (0..args.keys).map(confined).collect();
+        Ok(Self::of(regions, keys, args.value_size))
+    }
+
     /// Creates a plan over the cluster's regions.
     ///
     /// # Errors
@@ -50,12 +91,13 @@ impl Plan {
             None => spread::key_in(&info.region, &name),
         };
         let mut regions = scheduler.all_regions().await?;
-        regions.retain(|info| key_in(info, name(kind, 0, u64::MAX)).is_some());
+        regions.retain(|info| key_in(info, name(SPREAD_PREFIX, kind, 0, u64::MAX)).is_some());
         if args.single_region {
             regions.truncate(1);
         }
         let places = (0..args.keys).zip(regions.iter().cycle());
-        let keys = places.map(|(index, info)| key_in(info, name(kind, regions.len(), index)));
+        let keys = places
+            .map(|(index, info)| key_in(info, name(SPREAD_PREFIX, kind, regions.len(), index)));
         let keys = keys.collect::<Option<Vec<_>>>();
         let keys = keys.filter(|keys| !keys.is_empty()).ok_or_else(|| {
             Failure::error("the regions cannot hold the benchmark keys: see `strata region list`")
@@ -65,7 +107,9 @@ impl Plan {
 
     /// Creates a plan for a target that has no regions.
     pub fn without_regions(kind: Kind, keys: u64, value_size: u64) -> Self {
-        let keys = (0..keys).map(|index| name(kind, 1, index).into()).collect();
+        let keys = (0..keys)
+            .map(|index| name(SPREAD_PREFIX, kind, 1, index).into())
+            .collect();
         Self::of(Vec::new(), keys, value_size)
     }
 
@@ -173,11 +217,11 @@ impl Plan {
 
 /// Returns the name of the key with this index. A transfer load uses different key names from the
 /// other loads, because its keys hold account balances instead of the plan's values.
-fn name(kind: Kind, partitions: usize, index: u64) -> String {
+fn name(prefix: &str, kind: Kind, partitions: usize, index: u64) -> String {
     match kind {
-        Kind::Scan { .. } => format!("strata-bench-scan-{partitions:05}-{index:020}"),
-        Kind::Transfer(_) => format!("strata-bench-account-{index:020}"),
-        _ => format!("strata-bench-{index:020}"),
+        Kind::Scan { .. } => format!("{prefix}scan-{partitions:05}-{index:020}"),
+        Kind::Transfer(_) => format!("{prefix}account-{index:020}"),
+        _ => format!("{prefix}{index:020}"),
     }
 }
 

@@ -2,7 +2,7 @@
 //! expected pairs.
 
 use super::kind::Kind;
-use super::plan::Plan;
+use super::plan::{Plan, SPREAD_PREFIX};
 use super::target::{CallResult, Target};
 use super::txn::Transactions;
 use crate::args::{Global, LoadArgs};
@@ -10,6 +10,7 @@ use crate::connect;
 use crate::exit::Failure;
 use bytes::Bytes;
 use strata_client::{Options, RawClient, Scan, Scheduler};
+use strata_keys::prefix_end;
 
 /// Number of keys per batch when loading data.
 const BATCH: usize = 4096;
@@ -42,6 +43,32 @@ impl Server {
             Some(api) => Server::Txn(Transactions::new(client.scheduler(), api).await?),
             None => Server::Raw(client),
         })
+    }
+
+    /// Returns whether the load's key space holds any key that no benchmark has spread there.
+    ///
+    /// Keys under the prefix of a confined load count too. Later loads therefore stay under it, and
+    /// `--loaded` never finds outdated keys there.
+    pub(super) async fn holds_other_keys(&self) -> Result<bool, Failure> {
+        const NAME: &[u8] = SPREAD_PREFIX.as_bytes();
+        let mut scan = Scan {
+            limit: Some(1),
+            ..Scan::default()
+        };
+        loop {
+            let mut found = match self {
+                Server::Raw(client) => client.scan(scan.clone()).await?,
+                Server::Txn(txn) => txn.snapshot.scan(scan.clone()).await?,
+            };
+            let Some((key, _)) = found.pop() else {
+                return Ok(false);
+            };
+            let Some(at) = key.windows(NAME.len()).position(|part| part == NAME) else {
+                return Ok(true);
+            };
+            // Skip all keys that a benchmark has written behind the same region boundary.
+            scan.start = prefix_end(&key[..at + NAME.len()]).into();
+        }
     }
 }
 

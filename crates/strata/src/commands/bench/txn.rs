@@ -17,10 +17,9 @@ const OPENING_BALANCE: i64 = 1000;
 #[derive(Clone)]
 pub struct Transactions {
     pub scheduler: Scheduler,
-    pub api: Api,
     client: TxnClient,
     /// The snapshot from which `get` reads.
-    snapshot: Snapshot,
+    pub snapshot: Snapshot,
     /// The highest timestamp that a client has received.
     highest: Arc<AtomicU64>,
 }
@@ -30,7 +29,6 @@ impl Transactions {
         let client = connect::transactions(scheduler, api);
         Ok(Self {
             scheduler: scheduler.clone(),
-            api,
             snapshot: client.snapshot(client.timestamp().await?),
             client,
             highest: Arc::default(),
