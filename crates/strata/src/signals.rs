@@ -140,15 +140,11 @@ pub fn die_of(signal: SignalNumber) -> ! {
 /// signals unless it has a handler, so `docker stop` would have to wait and then kill it.
 pub fn exit_on_signals_as_pid_1() {
     extern "C" fn exit(signal: libc::c_int) {
-        let mut current = MaybeUninit::<libc::sigaction>::zeroed();
-        // SAFETY: both calls are async-signal-safe, and zeros are a valid `sigaction`.
-        unsafe {
-            // A command may catch the signal in order to clean up. Tokio's handler then replaces
-            // this one, but still calls it.
-            libc::sigaction(signal, std::ptr::null(), current.as_mut_ptr());
-            if current.assume_init().sa_sigaction == exit as *const () as usize {
-                libc::_exit(128 + signal);
-            }
+        // A command may catch the signal in order to clean up. Tokio's handler then replaces this
+        // one, but still calls it.
+        if handler(signal) == exit as *const () as usize {
+            // SAFETY: this call is async-signal-safe.
+            unsafe { libc::_exit(128 + signal) }
         }
     }
     for signal in [
@@ -163,10 +159,17 @@ pub fn exit_on_signals_as_pid_1() {
     }
 }
 
-/// Returns whether `signal` is ignored. In the kernel's `SigIgn` mask, the lowest bit is signal 1.
+/// Returns whether `signal` is ignored.
 pub fn is_ignored(signal: SignalNumber) -> bool {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    let mask = mask.and_then(|digits| u64::from_str_radix(digits.trim(), 16).ok());
-    mask.is_some_and(|mask| (mask >> (signal as i32 - 1)) & 1 != 0)
+    handler(signal as i32) == libc::SIG_IGN
+}
+
+/// Returns the current handler of a signal. This function is async-signal-safe.
+fn handler(signal: libc::c_int) -> libc::sighandler_t {
+    let mut action = MaybeUninit::<libc::sigaction>::zeroed();
+    // SAFETY: the call changes no handler, and writes one `sigaction`, for which zeros are valid too.
+    unsafe {
+        libc::sigaction(signal, std::ptr::null(), action.as_mut_ptr());
+        action.assume_init().sa_sigaction
+    }
 }
