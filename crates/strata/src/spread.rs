@@ -1,12 +1,37 @@
-//! Generates keys that fall within a given region.
+//! Generates keys that fall within a given region, and chooses the regions for those of a check.
 
 use crate::args::Api;
 use bytes::Bytes;
+use strata_client::{Scan, Scheduler};
 use strata_keys::{Mode, is_before, memcomparable};
 use strata_proto::metapb::Region;
+use strata_storage::bootstrap::is_fixed_boundary;
 
 /// The API v2 prefix of transactional keys in the default keyspace.
 const TXN_V2_PREFIX: &[u8] = &Mode::Txn.prefix(0);
+
+/// Returns a scan for the first key of a key space.
+pub fn first_key() -> Scan {
+    Scan {
+        limit: Some(1),
+        ..Scan::default()
+    }
+}
+
+/// Lists the regions in which a check may place keys.
+///
+/// Such a key begins with its region's start, which may be a key of an application, such as
+/// `user:4`. That application's scans and watches would then see it. Unless the key space is empty,
+/// a region must therefore start at a boundary that no application has caused.
+pub async fn usable_regions(
+    scheduler: &Scheduler,
+    is_empty: bool,
+) -> strata_client::Result<impl Iterator<Item = Region>> {
+    let regions = scheduler.all_regions().await?.into_iter();
+    Ok(regions.map(|info| info.region).filter(move |region| {
+        is_empty || region.start_key.is_empty() || is_fixed_boundary(&region.start_key)
+    }))
+}
 
 /// Returns a key that is in the region and ends with `name`, or `None` if the region's range is too
 /// narrow.

@@ -79,3 +79,26 @@ async fn bench_uses_all_regions_until_an_application_has_keys_and_then_one_prefi
         assert_eq!(users(&scan()), users(&before));
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn check_omits_regions_that_start_within_the_keys_of_an_application() {
+    let cluster = split_cluster().await;
+    for (keys, check, counts) in [
+        ("kv", "check", [8, 6]),
+        ("txn --keyspace DEFAULT", "check --txn", [2, 1]),
+    ] {
+        for expected in counts {
+            let endpoints = cluster.endpoints_flag();
+            let line =
+                format!("{check} --seconds 1 --format json --timeout 2m --endpoints {endpoints}");
+            // On a slow machine, a check can complete too few operations for a verdict.
+            let report: Value = eventually_sync("a verdict", || {
+                let checked = strata(&Vec::from_iter(line.split(' ')), b"");
+                checked.stdout.parse().map_err(|_| checked)
+            })
+            .await;
+            assert_eq!(report["regions"], expected, "{report}");
+            run(&cluster, &format!("{keys} put user:5 alice"));
+        }
+    }
+}

@@ -24,6 +24,9 @@ commits, and audit the total. Each read must return the last commit at or before
 and the writers of a key must not overlap; a violation gives exit code 1. Leaders and replicas are
 not compared. The accounts are spread over the regions of their key space.
 
+If the key space holds other keys, test keys are placed only in regions that start at a fixed
+boundary, such as that of a keyspace, so that they stay out of an application's prefixes.
+
 Exit codes: 0 linearizable, with no other violation; 1 not linearizable, two leaders in a term,
 or inconsistent replicas; 2 usage error; 3 inconclusive (`not decided`), replicas could not be
 compared, or any other error.")]

@@ -6,8 +6,8 @@ use super::plan::{Plan, SPREAD_PREFIX};
 use super::target::{CallResult, Target};
 use super::txn::Transactions;
 use crate::args::{Global, LoadArgs};
-use crate::connect;
 use crate::exit::Failure;
+use crate::{connect, spread};
 use bytes::Bytes;
 use strata_client::{Options, RawClient, Scan, Scheduler};
 use strata_keys::prefix_end;
@@ -51,10 +51,7 @@ impl Server {
     /// `--loaded` never finds outdated keys there.
     pub(super) async fn holds_other_keys(&self) -> Result<bool, Failure> {
         const NAME: &[u8] = SPREAD_PREFIX.as_bytes();
-        let mut scan = Scan {
-            limit: Some(1),
-            ..Scan::default()
-        };
+        let mut scan = spread::first_key();
         loop {
             let mut found = match self {
                 Server::Raw(client) => client.scan(scan.clone()).await?,

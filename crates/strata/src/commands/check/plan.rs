@@ -1,10 +1,10 @@
 //! Chooses the keys of a check: one group of keys in each of several regions.
 
 use crate::exit::Failure;
-use crate::spread::key_in;
+use crate::spread::{first_key, key_in, usable_regions};
 use bytes::Bytes;
 use std::sync::Arc;
-use strata_client::{RawClient, RegionInfo};
+use strata_client::RawClient;
 use strata_proto::metapb::Region;
 
 /// Maximum number of regions to use. The chosen regions are spread over the key space. The limit is
@@ -34,11 +34,10 @@ impl Plan {
     /// If the cluster does not respond.
     pub async fn new(client: &RawClient) -> Result<Plan, Failure> {
         let run = client.scheduler().alloc_ids(1).await?;
-        let regions = client.scheduler().all_regions().await?;
-        let groups: Vec<Group> = regions
-            .into_iter()
-            .filter_map(|info| Group::in_region(info, run))
-            .collect();
+        // A check may start during a fault, so a failed scan must not end it.
+        let is_empty = (client.scan(first_key()).await).is_ok_and(|found| found.is_empty());
+        let regions = usable_regions(client.scheduler(), is_empty).await?;
+        let groups = Vec::from_iter(regions.filter_map(|region| Group::in_region(region, run)));
         let step = groups.len().div_ceil(REGIONS_MAX).max(1);
         let groups: Arc<[Group]> = groups.into_iter().step_by(step).collect();
         if groups.is_empty() {
@@ -68,14 +67,11 @@ impl Plan {
 }
 
 impl Group {
-    fn in_region(info: RegionInfo, run: u64) -> Option<Group> {
+    fn in_region(region: Region, run: u64) -> Option<Group> {
         let keys = (0..KEYS_PER_REGION)
-            .map(|index| key_in(&info.region, &format!("strata-check-{run}-{index}")))
+            .map(|index| key_in(&region, &format!("strata-check-{run}-{index}")))
             .collect::<Option<Vec<Bytes>>>()?;
-        Some(Group {
-            keys,
-            region: info.region,
-        })
+        Some(Group { keys, region })
     }
 
     /// Returns the ID of the region that contains the keys.

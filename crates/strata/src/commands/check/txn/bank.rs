@@ -57,9 +57,13 @@ impl Bank {
     /// account with the opening balance.
     pub async fn open(scheduler: &Scheduler, api: Api) -> Result<Self, Failure> {
         let name = format!("strata-check-{}-", scheduler.alloc_ids(1).await?);
-        let regions = scheduler.all_regions().await?;
-        let prefixes = regions.iter().map(|info| &info.region);
-        let prefixes = Vec::from_iter(prefixes.filter_map(|r| spread::txn_key_in(r, api, &name)));
+        let client = connect::transactions(scheduler, api);
+        let snapshot = client.snapshot(client.timestamp().await?);
+        // A check may start during a fault, so a failed scan must not end it.
+        let is_empty =
+            (snapshot.scan(spread::first_key()).await).is_ok_and(|found| found.is_empty());
+        let regions = spread::usable_regions(scheduler, is_empty).await?;
+        let prefixes = Vec::from_iter(regions.filter_map(|r| spread::txn_key_in(&r, api, &name)));
         let step = prefixes.len().div_ceil(REGIONS_MAX).max(1);
         let prefixes: Vec<Bytes> = prefixes.into_iter().step_by(step).collect();
         if prefixes.is_empty() {
@@ -72,7 +76,7 @@ impl Bank {
             Bytes::from([prefix, format!("{account:02}").as_bytes()].concat())
         };
         Ok(Self {
-            client: connect::transactions(scheduler, api),
+            client,
             keys: (0..ACCOUNTS).map(key).collect(),
             prefixes,
             opened: Instant::now(),
