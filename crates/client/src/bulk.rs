@@ -1,5 +1,5 @@
-//! Calls for backup and restore: dumping and loading raw pairs with absolute expiry times, holding
-//! service safe points, and scattering regions.
+//! Calls for backup, restore and import: dumping and loading raw pairs with their expiry times,
+//! holding service safe points, and scattering regions.
 
 use crate::attempt::{Call, Kind, StoreResponse};
 use crate::channels::MESSAGE_BYTES_MAX;
@@ -59,6 +59,37 @@ impl RawClient {
         let advances = |page: &DumpPage| page.next.is_empty() || page.next > start;
         page.filter(advances)
             .ok_or_else(|| Error::Malformed("a page is missing, or does not advance".into()))
+    }
+
+    /// Like [`Self::batch_put`], but each key and value come with their own TTL in seconds.
+    ///
+    /// # Errors
+    /// Same as [`Self::put`].
+    pub async fn batch_put_with_ttls(&self, rows: Vec<(Bytes, Bytes, u64)>) -> Result<()> {
+        let space = self.keys;
+        let send: SendPart<(Bytes, Bytes, u64), _> = Arc::new(move |call: Call, part| {
+            let mut request = kvrpcpb::RawBatchPutRequest {
+                context: Some(call.context),
+                ..Default::default()
+            };
+            for (key, value, ttl) in part {
+                request.ttls.push(ttl);
+                request.pairs.push(kvrpcpb::KvPair {
+                    key: space.prefixed(key),
+                    value,
+                    ..Default::default()
+                });
+            }
+            call.environment
+                .raw_batch_put(call.connection, request, call.time)
+        });
+        let sent = self.on_batch(
+            rows,
+            |(key, value, _)| (key, key.len() + value.len()),
+            self.repeatable(),
+            send,
+        );
+        sent.await.map(drop)
     }
 
     /// Like [`Self::batch_put`], but each pair has an absolute expiry time. API v2 keys must
