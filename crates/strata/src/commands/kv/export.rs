@@ -51,19 +51,8 @@ async fn export(global: &Global, space: Space<'_>, args: &ExportArgs) -> Outcome
     };
     let (start, end) = (args.start.as_deref(), args.end.as_deref());
     let range = range::parse(global, &prefix, start, end, hex)?;
-    let row_format = match (args.rows, rows::format_by_extension(&args.file)) {
-        (Some(row_format), _) => row_format,
-        // CSV cannot represent all values, so it is used only with `--rows csv`, even if the file's
-        // extension is `.csv`.
-        (None, Some(Rows::Csv)) => {
-            output::note(&format!(
-                "{}: rows are written as JSON unless you specify --rows csv",
-                args.file
-            ));
-            Rows::Json
-        }
-        (None, by_extension) => by_extension.unwrap_or(Rows::Json),
-    };
+    let row_format = args.rows.or(rows::format_by_extension(&args.file));
+    let row_format = row_format.unwrap_or(Rows::Json);
     if args.escape_formulas && row_format != Rows::Csv {
         return Err(Failure::CommandLine(
             "--escape-formulas applies only to CSV; add --rows csv".into(),
