@@ -52,7 +52,7 @@ async fn export_and_import_round_trip_in_every_format() {
         ("rows.json", &[]),
         ("hex.tsv", &["--hex"]),
         ("rows", &["--rows", "tsv"]),
-        ("rows.csv", &["--hex", "--rows", "csv"]),
+        ("rows.csv", &["--hex"]),
     ] {
         let path = dir.path().join(name);
         let file = path.to_str().unwrap();
@@ -68,6 +68,20 @@ async fn export_and_import_round_trip_in_every_format() {
         assert!((1..=TTL_SECONDS).contains(&ttl), "{name}: {ttl} s are left");
         assert_eq!(client.ttl(b"row-0001").await.unwrap(), Some(0), "{name}");
     }
+    // CSV cannot hold the binary keys without `--hex`, so no file appears.
+    let binary = dir.path().join("binary.csv");
+    let export = [
+        "--endpoints",
+        &endpoints,
+        "kv",
+        "export",
+        binary.to_str().unwrap(),
+    ];
+    let refused = strata(&export, b"").expect(3);
+    assert!(
+        refused.stderr.contains("--hex") && !binary.exists(),
+        "{refused:?}"
+    );
     // Export a range to stdout, and import it again from stdin.
     let part = kv(&["export", "--start", "row-", "--end", "row-0010"], b"").stdout;
     assert_eq!(part.lines().count(), 10, "{part}");
@@ -245,5 +259,28 @@ async fn ordinary_tsv_is_imported_unchanged_and_without_a_warning() {
             (String::new(), expected.unwrap_or(input).to_owned()),
             "{input:?}"
         );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rows_with_different_ttls_share_a_request() {
+    const ROWS: u64 = 500;
+    let cluster = one_node().await;
+    let client = cluster.client().await;
+    let row = |number| format!("a{number:03}\tv\t{}\n", number * TTL_SECONDS);
+    import(
+        &cluster,
+        "--rows tsv",
+        &String::from_iter((0..ROWS).map(row)),
+    );
+    let calls = "strata_request_duration_seconds_count{call=\"raw_batch_put\",outcome=\"served\"}";
+    let requests = cluster.metric(1, calls);
+    assert!((1.0..10.0).contains(&requests), "{requests} requests");
+    for number in [0, 1, ROWS - 1] {
+        let ttl = client
+            .ttl(format!("a{number:03}").as_bytes())
+            .await
+            .unwrap();
+        assert_eq!(ttl.map(|ttl| ttl.div_ceil(TTL_SECONDS)), Some(number));
     }
 }

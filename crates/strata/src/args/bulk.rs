@@ -111,14 +111,15 @@ Write binary data as {\"hex\": \"00ff\"}. Rows may be enclosed in an array. A va
 object, an array, a number or a boolean is stored as its JSON text.
 
 A TSV row is a key, a value and an optional TTL in seconds, separated by tabs. The escape
-sequences are \\\\ \\t \\n \\r and \\xNN (any byte). Quotes have no special meaning. For a file with
-a header row or other columns, use --columns. For the output of a database, use --dialect.
+sequences are \\\\ \\t \\n \\r and \\xNN (any byte). Quotes have no special meaning. For the output
+of a database, use --dialect. CSV fields are read verbatim and may be quoted.
 
-A CSV file starts with a header row. The columns `key`, `value` and `ttl` are imported unless
---columns selects others. Fields are read verbatim and may be quoted.
+A header row names the columns `key`, `value` and `ttl`, unless --columns selects others. Titles
+above it are skipped. CSV needs a header, and TSV may have one. Without it, a third column needs
+--rows tsv, unless the keys ascend as in an export. With --rows tsv, only --columns selects a header.
 
-With --hex, all keys and values are hexadecimal. Blank rows are skipped, and lines may end
-with \\r\\n. If a key appears more than once, the last row wins.
+With --hex, all keys and values are hexadecimal. Blank rows, byte-order marks and repeated headers
+are skipped, and lines may end with \\r\\n. If a key appears more than once, the last row wins.
 
 An invalid row stops the import with exit code 3 and its line number. All preceding rows are
 written, and progress is saved in FILE.strata-import. Run the same command with --resume to
@@ -139,7 +140,8 @@ pub struct ImportArgs {
     /// CSV field separator: a single character or `tab` (default: detected automatically).
     #[arg(long, value_name = "CHARACTER", value_parser = separator)]
     pub separator: Option<u8>,
-    /// Text encoding of the file, such as utf-16 or windows-1252 (default: UTF-8).
+    /// Text encoding of the file, such as utf-16 or windows-1252 (default: UTF-8, or UTF-16 if it
+    /// has a byte-order mark).
     #[arg(long, value_name = "NAME", value_parser = encoding)]
     pub encoding: Option<&'static Encoding>,
     /// Resume an interrupted import.
@@ -163,8 +165,8 @@ pub struct ExportArgs {
     /// Output file, or `-` for stdout.
     #[arg(default_value = "-")]
     pub file: String,
-    /// Row format (default: detected from the file extension; JSON for stdout and for .csv files).
-    /// CSV requires --hex for binary data.
+    /// Row format (default: detected from the file extension; otherwise JSON). CSV requires --hex
+    /// for binary data.
     #[arg(long, value_enum)]
     pub rows: Option<Rows>,
     /// Start key (inclusive); unbounded if omitted.

@@ -5,8 +5,9 @@
 use crate::args::Rows;
 use crate::{output, text};
 use bytes::Bytes;
-use serde::de::{DeserializeOwned, IgnoredAny};
+use serde_json::value::RawValue;
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
 use std::path::Path;
 
 /// A key-value pair with its TTL.
@@ -18,6 +19,10 @@ pub struct Row {
     pub ttl_seconds: u64,
 }
 
+/// The result of reading one row: the number of its first line, and the row or the reason why it is
+/// invalid.
+pub type Found = (u64, Result<Row, String>);
+
 /// Returns the format that a file's extension implies.
 pub fn format_by_extension(file: &str) -> Option<Rows> {
     let extension = Path::new(file).extension()?.to_str()?.to_ascii_lowercase();
@@ -26,24 +31,6 @@ pub fn format_by_extension(file: &str) -> Option<Rows> {
         "tsv" => Some(Rows::Tsv),
         "csv" => Some(Rows::Csv),
         _ => None,
-    }
-}
-
-/// Returns whether a TSV line is blank. A line of only tabs is blank, because that is how a
-/// spreadsheet writes an empty row. A line with spaces before its first tab is not blank, because
-/// those spaces form a key.
-pub fn is_blank(line: &[u8]) -> bool {
-    line.trim_ascii().is_empty() && (line.starts_with(b"\t") || !line.contains(&b'\t'))
-}
-
-/// Rejects an empty key, which is almost always a mistake.
-///
-/// # Errors
-/// If the key is empty.
-pub fn checked_key(key: Bytes) -> Result<Bytes, String> {
-    match key.is_empty() {
-        true => Err("the key is empty; if this is intended, write the row as JSON".into()),
-        false => Ok(key),
     }
 }
 
@@ -93,24 +80,9 @@ fn is_document(field: &Value) -> bool {
 
 /// Returns the text of the field `value` in a valid JSON object. Serializing the parsed field
 /// instead would reorder its keys and round its numbers.
-fn value_text(mut rest: &[u8]) -> Option<Bytes> {
-    /// Consumes a punctuation mark and the item after it. Returns the item and its text.
-    fn take<'a, T: DeserializeOwned>(rest: &mut &'a [u8]) -> Option<(T, &'a [u8])> {
-        let text = rest.trim_ascii_start().get(1..)?.trim_ascii_start();
-        let mut items = serde_json::Deserializer::from_slice(text).into_iter();
-        let item = items.next()?.ok()?;
-        let (taken, after) = text.split_at_checked(items.byte_offset())?;
-        *rest = after;
-        Some((item, taken))
-    }
-    let mut found = None;
-    while let Some((name, _)) = take::<String>(&mut rest) {
-        let (_, text) = take::<IgnoredAny>(&mut rest)?;
-        if name == "value" {
-            found = Some(text);
-        }
-    }
-    found.map(Bytes::copy_from_slice)
+fn value_text(line: &[u8]) -> Option<Bytes> {
+    let fields: BTreeMap<String, &RawValue> = serde_json::from_slice(line).ok()?;
+    Some(fields.get("value")?.get().to_owned().into())
 }
 
 fn json_bytes(name: &str, field: &Value, hex: bool) -> Result<Bytes, String> {
@@ -137,24 +109,11 @@ pub fn from_hex(name: &str, digits: &str) -> Result<Bytes, String> {
         .map_err(|_| format!("{name} is not hexadecimal: expected two digits 0-9 a-f per byte"))
 }
 
-/// Decodes a CSV cell.
-///
-/// # Errors
-/// A short reason why the cell is invalid.
-pub fn from_cell(name: &str, cell: &[u8], hex: bool) -> Result<Bytes, String> {
-    let text = std::str::from_utf8(cell)
-        .map_err(|_| format!("the {name} is not UTF-8 text; specify the file's --encoding"))?;
-    match hex {
-        true => from_hex(&format!("the {name}"), text),
-        false => Ok(Bytes::copy_from_slice(cell)),
-    }
-}
-
 /// Parses a TTL in seconds. An empty cell or `null` means no expiry.
 ///
 /// # Errors
-/// If the cell is not a whole number.
-pub fn ttl_from_cell(cell: &[u8]) -> Result<u64, String> {
+/// If the cell is negative, or not a whole number.
+fn ttl_from_cell(cell: &[u8]) -> Result<u64, String> {
     let word = cell.trim_ascii();
     if word.is_empty() || word.eq_ignore_ascii_case(b"null") {
         return Ok(0);
@@ -165,7 +124,10 @@ pub fn ttl_from_cell(cell: &[u8]) -> Result<u64, String> {
     let whole = |number: &f64| number.fract() == 0.0 && (0.0..9e15).contains(number);
     let rounded = || text.parse().ok().filter(whole).map(|number| number as u64);
     let seconds: Option<u64> = text.parse().ok().or_else(rounded);
-    seconds.ok_or_else(|| "the TTL is not a whole number of seconds".into())
+    seconds.ok_or_else(|| match word.starts_with(b"-") {
+        true => "the TTL is negative; for no expiry, omit it or write 0".into(),
+        false => "the TTL is not a whole number of seconds".into(),
+    })
 }
 
 /// Parses a row from a TSV line.
@@ -173,26 +135,45 @@ pub fn ttl_from_cell(cell: &[u8]) -> Result<u64, String> {
 /// # Errors
 /// A short reason why the row is invalid.
 pub fn parse_tsv(line: &[u8], hex: bool) -> Result<Row, String> {
-    let cells: Vec<&[u8]> = line.split(|byte| *byte == b'\t').collect();
-    if cells.len() < 2 || cells.len() > 3 {
+    let cells = Vec::from_iter(line.split(|byte| *byte == b'\t'));
+    parse_cells(&cells, Rows::Tsv, hex)
+}
+
+/// Decodes the cells of a CSV or TSV row: a key, a value and an optional TTL.
+///
+/// # Errors
+/// A short reason why the row is invalid.
+pub fn parse_cells(cells: &[&[u8]], row_format: Rows, hex: bool) -> Result<Row, String> {
+    if !matches!(cells.len(), 2 | 3) {
         return Err(format!(
-            "{}: expected a key, a value and an optional TTL in seconds, separated by tabs; to select columns, use --rows tsv --columns",
+            "{}: expected a key, a value and an optional TTL in seconds, separated by tabs; another separator needs --rows csv; to select columns, use --rows tsv --columns",
             output::count(cells.len() as u64, "column")
         ));
     }
-    let bytes = |name: &str, cell: &[u8]| {
-        if hex {
-            from_hex(name, &String::from_utf8_lossy(cell))
-        } else {
-            text::unescape(cell).map_err(|reason| format!("{name}: {reason}"))
-        }
+    if cells[0].is_empty() {
+        return Err("the key is empty; if this is intended, write the row as JSON".into());
+    }
+    let bytes = |name: &str, cell: &[u8]| match row_format {
+        _ if hex => from_hex(name, &String::from_utf8_lossy(cell)),
+        Rows::Tsv => text::unescape(cell).map_err(|reason| format!("{name}: {reason}")),
+        _ if str::from_utf8(cell).is_ok() => Ok(Bytes::copy_from_slice(cell)),
+        _ => Err(format!(
+            "{name} is not UTF-8 text; specify the file's --encoding"
+        )),
     };
-    let ttl_seconds = cells.get(2).map_or(Ok(0), |cell| ttl_from_cell(cell))?;
     Ok(Row {
-        key: checked_key(bytes("the key", cells[0])?)?,
+        key: bytes("the key", cells[0])?,
         value: bytes("the value", cells[1])?,
-        ttl_seconds,
+        ttl_seconds: cells.get(2).map_or(Ok(0), |cell| ttl_from_cell(cell))?,
     })
+}
+
+/// Returns whether the first two cells of a TSV row make it a header even in a file that otherwise
+/// looks exported. The exact pair `key`, `value` does not, because many people store it as a trial.
+pub fn is_never_exported(key: &[u8], value: &[u8]) -> bool {
+    let is = |cell: &[u8], name: &[u8]| cell.trim_ascii().eq_ignore_ascii_case(name);
+    (is(key, b"key") && is(value, b"value") || is(key, b"value") && is(value, b"key"))
+        && (key, value) != (b"key", b"value")
 }
 
 /// Returns the format's header line, or an empty string if it has none.
@@ -226,10 +207,12 @@ pub fn write(row: &Row, row_format: Rows, hex: bool) -> Result<String, String> {
         }
         Rows::Tsv => {
             let (mut key, value) = (text::show(&row.key, hex), text::show(&row.value, hex));
-            // Escape U+FEFF at the start of a key. In the first row of a file, it would be mistaken
-            // for a byte-order mark.
-            if let Some(rest) = key.strip_prefix('\u{feff}') {
-                key = format!("\\xef\\xbb\\xbf{rest}");
+            // An import skips a header, and a byte-order mark at the start of a row. Escaping the
+            // key's first character keeps such a row from being mistaken for either.
+            if key.starts_with('\u{feff}') || is_never_exported(key.as_bytes(), value.as_bytes()) {
+                let first = key.remove(0).to_string();
+                let escapes = first.bytes().map(|byte| format!("\\x{byte:02x}"));
+                key.insert_str(0, &String::from_iter(escapes));
             }
             Ok(match row.ttl_seconds {
                 0 => format!("{key}\t{value}\n"),
@@ -326,20 +309,6 @@ mod tests {
             assert_eq!(parse_json(line.as_bytes(), false).unwrap().value, document);
             assert!(parse_json(line.as_bytes(), true).is_err());
         }
-    }
-
-    #[test]
-    fn row_with_a_whitespace_key_is_not_blank() {
-        let row = Row {
-            key: Bytes::from_static(b" "),
-            value: Bytes::new(),
-            ttl_seconds: 0,
-        };
-        let line = write(&row, Rows::Tsv, false).unwrap();
-        let line = line.trim_end_matches('\n').as_bytes();
-        assert!(!is_blank(line));
-        assert_eq!(parse_tsv(line, false), Ok(row));
-        assert!(is_blank(b"") && is_blank(b"  "));
     }
 
     #[test]

@@ -4,79 +4,63 @@
 //! guess would store wrong data. This happens before any row is written. The user must then specify
 //! the format.
 
+use super::input::{BOM, Input};
+use super::layout;
+use super::lines::Line;
 use crate::args::{CsvColumns, Rows};
 use serde_json::Value;
-
-/// Detects the format from the file extension or the first row in `head`, which is the beginning of
-/// the file.
-///
-/// # Errors
-/// If the format is ambiguous. The message names the flag that the user must specify.
-pub fn guess(by_extension: Option<Rows>, head: &[u8], is_all: bool) -> Result<Rows, String> {
-    let row_format = match by_extension {
-        // Version 0.1.0 exported JSON even to files named `.csv`.
-        Some(Rows::Csv) if is_json(head) => Rows::Json,
-        Some(row_format) => row_format,
-        None => by_first_row(head, is_all),
-    };
-    check_text(head, row_format == Rows::Tsv)?;
-    if row_format == Rows::Tsv {
-        let lines = whole_lines(head, is_all);
-        let suspicions = [bare_carriage_returns(head), quotes(&lines), paths(&lines)];
-        if let Some(suspicion) = suspicions.into_iter().flatten().next() {
-            return Err(format!("{suspicion}; {CSV_OR_TSV}"));
-        }
-    }
-    Ok(row_format)
-}
 
 /// The advice for a file that could be either format.
 pub const CSV_OR_TSV: &str = "use --rows csv to remove quotes and keep backslashes, or --rows tsv to keep quotes and decode backslashes";
 
-/// Rejects a file if its first bytes (`head`) are not UTF-8. If `may_be_bytes` is set, the error
-/// also suggests `--rows tsv`, which accepts any bytes.
-///
-/// # Errors
-/// The message names the likely encoding and the flag that selects it.
-pub fn check_text(head: &[u8], may_be_bytes: bool) -> Result<(), String> {
-    let tsv = match may_be_bytes {
-        true => ", or --rows tsv to import the bytes as is",
-        false => "",
+/// Detects the format from the file extension or the first row.
+pub fn guess(by_extension: Option<Rows>, input: &Input) -> Rows {
+    let head = input.head().trim_prefix(BOM);
+    let has_csv_header = || {
+        let first = head.trim_ascii_start().split(|byte| *byte == b'\n').next();
+        !first.unwrap_or_default().contains(&b'\t')
+            && layout::of_csv(input, None, &CsvColumns::default())
+                .is_ok_and(|(separator, _)| separator != b'\t')
     };
-    let marked = head.starts_with(b"\xff\xfe") || head.starts_with(b"\xfe\xff");
-    let zeros = |first: usize| {
-        let bytes = head.iter().skip(first).step_by(2).take(64);
-        head.len() >= 4 && bytes.clone().filter(|byte| **byte == 0).count() * 2 > bytes.count()
-    };
-    if marked || zeros(1) {
-        return Err(format!("it is UTF-16 text; use --encoding utf-16{tsv}"));
-    }
-    if zeros(0) {
-        return Err(format!("it is UTF-16 text; use --encoding utf-16be{tsv}"));
-    }
-    match std::str::from_utf8(head) {
-        // `head` may end in the middle of a character, which is not an error.
-        Err(error) if error.error_len().is_some() => {
-            let line = head[..error.valid_up_to()]
-                .split(|byte| *byte == b'\n')
-                .count();
-            Err(format!(
-                "line {line} is not UTF-8 text; specify the encoding, as in --encoding windows-1252{tsv}"
-            ))
-        }
-        _ => Ok(()),
+    match by_extension {
+        // Releases up to 0.8.0 exported JSON even to files named `.csv`.
+        Some(Rows::Csv) if head.is_empty() => Rows::Json,
+        None | Some(Rows::Csv) if is_json(head) => Rows::Json,
+        Some(row_format) => row_format,
+        None if has_csv_header() => Rows::Csv,
+        None => Rows::Tsv,
     }
 }
 
-fn by_first_row(head: &[u8], is_all: bool) -> Rows {
-    let text = head.trim_ascii_start();
-    let first = text.split(|byte| *byte == b'\n').next().unwrap_or_default();
-    let has_header = || super::csv::layout(head, is_all, None, &CsvColumns::default()).is_ok();
-    match is_json(head) {
-        true => Rows::Json,
-        false if !first.contains(&b'\t') && has_header() => Rows::Csv,
-        false => Rows::Tsv,
+/// Rejects a file whose first bytes are not UTF-8 text. If `may_be_bytes` is set, the error also
+/// mentions `--rows tsv`, which accepts any bytes.
+///
+/// # Errors
+/// The message names the line and the flags that can help.
+pub fn check_text(head: &[u8], may_be_bytes: bool) -> Result<(), String> {
+    let tsv = match may_be_bytes {
+        true => "; for TSV with unescaped bytes, use --rows tsv",
+        false => "",
+    };
+    // `head` may end in the middle of a character, which is not an error.
+    let invalid = str::from_utf8(head).err();
+    let invalid = invalid.filter(|error| error.error_len().is_some());
+    // UTF-16 can be valid UTF-8, but its first line then has a zero byte. Later lines may have one
+    // in a value, as in an exported CSV file.
+    let mut first_line = head.iter().take_while(|byte| **byte != b'\n');
+    let is_control = |byte: &u8| byte.is_ascii_control() && !byte.is_ascii_whitespace();
+    if first_line.any(|byte| *byte == 0) || invalid.is_some() && head.iter().any(is_control) {
+        return Err(format!(
+            "it is a binary file; for text without a byte-order mark, specify the --encoding, such as utf-16le{tsv}"
+        ));
     }
+    let Some(error) = invalid else { return Ok(()) };
+    let line = head[..error.valid_up_to()]
+        .split(|byte| *byte == b'\n')
+        .count();
+    Err(format!(
+        "line {line} is not UTF-8 text; specify the encoding, as in --encoding windows-1252{tsv}"
+    ))
 }
 
 fn is_json(head: &[u8]) -> bool {
@@ -105,51 +89,10 @@ fn is_field(inner: &[u8]) -> bool {
     }
 }
 
-/// Returns the complete, non-blank lines of `head`, with their line numbers.
-fn whole_lines(head: &[u8], is_all: bool) -> Vec<(usize, &[u8])> {
-    let mut lines: Vec<_> = (1..).zip(head.split(|byte| *byte == b'\n')).collect();
-    if !is_all {
-        lines.pop();
-    }
-    for (_, line) in &mut lines {
-        *line = line.trim_suffix(b"\r");
-    }
-    lines.retain(|(_, line)| !line.trim_ascii().is_empty());
-    lines
-}
-
-pub fn cells(line: &[u8]) -> impl Iterator<Item = &[u8]> {
-    line.split(|byte| *byte == b'\t')
-}
-
-/// Rejects a TSV file that begins with the names of its columns. If the next key sorts after `key`,
-/// `export` may have written that row, so it only gets a warning.
-///
-/// # Errors
-/// The message names the flags for both cases.
-pub fn check_no_header(head: &[u8], is_all: bool) -> Result<(), String> {
-    let key = |line| cells(line).next();
-    let is = |line: &[u8], names: &[u8]| line.eq_ignore_ascii_case(names);
-    let names = match whole_lines(head, is_all)[..] {
-        [(_, first), ..] if is(first, b"key\tvalue\tttl") => "key,value,ttl",
-        [(_, first), (_, next), ..] if is(first, b"key\tvalue") && key(next) <= key(first) => {
-            "key,value"
-        }
-        _ => return Ok(()),
-    };
-    Err(format!(
-        "its first line looks like a header; use --rows tsv --columns {names} if it is one, or \
-         --rows tsv to import it as a row"
-    ))
-}
-
-/// Detects a file whose lines end with a bare `\r`, as written by old Mac programs. The whole file
-/// would otherwise be read as a single line.
-fn bare_carriage_returns(head: &[u8]) -> Option<String> {
-    let trimmed = head.trim_suffix(b"\r");
-    let is_one = trimmed.contains(&b'\r') && !head.contains(&b'\n');
-    is_one
-        .then(|| "its lines appear to end with a bare \\r, which is supported only for CSV".into())
+/// Returns the reason if tab-separated lines appear to follow the rules of CSV.
+pub fn resembles_csv(lines: &[Line]) -> Option<String> {
+    let with_path = || lines.iter().find(|line| line.cells.iter().any(is_path));
+    quotes(lines).or_else(|| with_path().map(|line| format!("line {} {PATH}", line.number)))
 }
 
 /// How a cell uses quotes.
@@ -197,13 +140,13 @@ fn quotes_of(cell: &[u8]) -> Quotes {
 
 /// Returns a message if the cells appear to be quoted as in CSV. Values that look like JSON strings
 /// do not count, because their quotes are part of the value.
-fn quotes(lines: &[(usize, &[u8])]) -> Option<String> {
-    let found = |line: &usize| Some(format!("line {line} appears to contain a quoted field"));
+fn quotes(lines: &[Line]) -> Option<String> {
+    let found = |line: &u64| Some(format!("line {line} appears to contain a quoted field"));
     let closes = |cell: &[u8]| cell.ends_with(b"\"") && !cell.starts_with(b"\"");
-    let last_close = lines.iter().rposition(|(_, line)| cells(line).any(closes));
+    let last_close = lines.iter().rposition(|line| line.cells.iter().any(closes));
     let (mut plain_with_comma, mut bare, mut keys) = (None, 0, 0);
-    for (index, (number, line)) in lines.iter().enumerate() {
-        for (column, cell) in cells(line).enumerate() {
+    for (index, Line { number, cells, .. }) in lines.iter().enumerate() {
+        for (column, cell) in cells.iter().enumerate() {
             match quotes_of(cell) {
                 Quotes::Doubled => return found(number),
                 Quotes::Open if last_close > Some(index) => return found(number),
@@ -226,7 +169,7 @@ fn quotes(lines: &[(usize, &[u8])]) -> Option<String> {
         }
     }
     if keys > 0 && keys == lines.len() {
-        return found(&lines[0].0);
+        return found(&lines[0].number);
     }
     // If only the cells with a comma are quoted, the file is CSV.
     plain_with_comma
@@ -234,22 +177,11 @@ fn quotes(lines: &[(usize, &[u8])]) -> Option<String> {
         .and_then(found)
 }
 
-/// Returns a message if a line contains a Windows path, because TSV would read the path's
-/// backslashes as escapes.
-fn paths(lines: &[(usize, &[u8])]) -> Option<String> {
-    let found = lines.iter().find(|(_, line)| has_path(line));
-    found.map(|(number, _)| format!("line {number} {PATH}"))
-}
-
 /// The error message for a line that contains a Windows path.
 pub const PATH: &str = "looks like a Windows path, whose backslashes TSV treats as escapes";
 
-/// Returns whether a TSV line contains a Windows path.
-pub fn has_path(line: &[u8]) -> bool {
-    line.contains(&b'\\') && cells(line).any(is_path)
-}
-
-fn is_path(cell: &[u8]) -> bool {
+/// Returns whether a TSV cell is a Windows path, whose backslashes would be read as escapes.
+pub fn is_path(cell: &[u8]) -> bool {
     match cell {
         // A cell such as `a:\x00` is not a path. Its backslash starts a hexadecimal escape, as
         // written by `export`.
@@ -274,12 +206,18 @@ fn is_path(cell: &[u8]) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use super::super::lines::Splitter;
     use super::*;
 
     fn guessed(name: &str, text: impl AsRef<[u8]>) -> Result<Rows, String> {
         let by_extension = crate::commands::kv::rows::format_by_extension(name);
-        check_no_header(text.as_ref(), true)?;
-        guess(by_extension, text.as_ref(), true)
+        let input = Input::of(name, text.as_ref().to_vec());
+        let row_format = guess(by_extension, &input);
+        check_text(input.head(), row_format == Rows::Tsv)?;
+        match resembles_csv(&Splitter::Tsv(None).preview(&input)) {
+            Some(reason) if row_format == Rows::Tsv => Err(format!("{reason}; {CSV_OR_TSV}")),
+            _ => Ok(row_format),
+        }
     }
 
     #[test]
@@ -326,15 +264,12 @@ mod tests {
             ),
             (b"a\tC:\\new\\table.txt", "line 1 looks like a Windows path"),
             (b"a\t\\\\nas-1\\temp", "line 1 looks like a Windows path"),
-            (b"Key\tValue\nA\t1", "a header"),
-            (b"a\t1\rb\t2\r", "end with a bare \\r"),
             (
                 b"a\t1\nb\tgr\xfc\xdfe",
                 "line 2 is not UTF-8 text; specify the encoding, as in --encoding",
             ),
-            (b"\xff\xfea\0\t\0", "--encoding utf-16,"),
-            (b"a\0\t\0b\0", "--encoding utf-16,"),
-            (b"\0a\0\t\0b", "--encoding utf-16be,"),
+            (b"a\0\t\0b\0", "--encoding, such as utf-16le"),
+            (b"\0a\0\t\0b", "--encoding, such as utf-16le"),
         ] {
             let reason = guessed("rows.tsv", text).unwrap_err();
             assert!(reason.contains(words), "{reason}");

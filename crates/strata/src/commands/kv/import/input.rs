@@ -8,12 +8,41 @@ use encoding_rs::{Decoder, DecoderResult, Encoding};
 use indicatif::ProgressBar;
 use serde::{Deserialize, Serialize};
 use std::fs::File;
-use std::io::{self, BufRead, BufReader, Cursor, Read};
+use std::io::{self, Read};
 
-/// Number of bytes at the start of the input that can be inspected before rows are read.
-const HEAD_BYTES: u64 = 64 << 10;
-/// Size of the read buffer.
-const READ_BYTES: usize = 1 << 20;
+/// Number of bytes that are read at a time. The first of these parts is the head.
+const PART_BYTES: usize = 64 << 10;
+/// [`Input::fill`] returns at least this many bytes, except at the end of the input.
+const LOOKAHEAD_BYTES: usize = 8;
+/// Maximum size of a row in the file. It fits the largest allowed value, even with every byte
+/// escaped.
+pub const ROW_BYTES_MAX: usize = 64 << 20;
+/// The byte-order mark in UTF-8.
+pub const BOM: &[u8] = b"\xef\xbb\xbf";
+/// Files that are often mistaken for rows: the offset of a signature, its bytes, and what the file
+/// is. No export can match, because each signature has a byte that `export` escapes.
+const SIGNATURES: [(usize, &[u8], &str); 4] = [
+    (
+        0,
+        b"\x1f\x8b\x08",
+        "compressed with gzip; decompress it, as in `zcat FILE | strata kv import -`",
+    ),
+    (
+        0,
+        b"PK\x03\x04",
+        "a binary workbook or ZIP archive; save it as CSV, or unpack it",
+    ),
+    (
+        9,
+        b"\xfa\x09redis-ver",
+        "a binary Redis dump; convert its keys to JSON, TSV or CSV",
+    ),
+    (
+        16,
+        b"\xed\xda\x0c\xed",
+        "a binary etcd snapshot or other Bolt database; convert its keys to JSON, TSV or CSV",
+    ),
+];
 
 /// A position in the input.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,10 +59,16 @@ pub struct Position {
 /// A source of rows.
 pub struct Input {
     name: String,
-    from: Box<dyn BufRead>,
+    /// `None` after the end of the input.
+    from: Option<Box<dyn Read>>,
+    /// `None` if the input is read as it is.
+    decoder: Option<Decoder>,
+    buffer: Vec<u8>,
+    /// Number of bytes in `buffer` that have been consumed.
+    taken: usize,
     head: Vec<u8>,
-    /// Whether `head` holds the whole input.
     is_short: bool,
+    line_end: u8,
     bar: ProgressBar,
     lines: u64,
     bytes: u64,
@@ -41,73 +76,93 @@ pub struct Input {
 }
 
 impl Input {
-    /// Opens a file, or stdin for `-`. If `is_text` is set and no encoding is given, an input that
-    /// starts with a UTF-16 byte-order mark is decoded as UTF-16.
-    pub fn open(
-        name: &str,
-        encoding: Option<&'static Encoding>,
-        is_text: bool,
-    ) -> Result<Self, Failure> {
+    /// Opens a file, or stdin for `-`. Without an encoding, a byte-order mark can select UTF-16.
+    pub fn open(name: &str, encoding: Option<&'static Encoding>) -> Result<Self, Failure> {
         if name == "-" {
-            return Self::new(name, Box::new(io::stdin()), None, encoding, is_text);
+            return Self::new(name, Box::new(io::stdin()), None, encoding);
         }
         let cannot = |error: io::Error| Failure::error(format!("cannot read {name}: {error}"));
         let file = File::open(name).map_err(cannot)?;
         let metadata = file.metadata().map_err(cannot)?;
         let total = metadata.is_file().then_some(metadata.len());
-        Self::new(name, Box::new(file), total, encoding, is_text)
+        Self::new(name, Box::new(file), total, encoding)
     }
 
     pub(super) fn new(
         name: &str,
-        from: Box<dyn Read>,
+        mut from: Box<dyn Read>,
         bytes_total: Option<u64>,
         encoding: Option<&'static Encoding>,
-        is_text: bool,
     ) -> Result<Self, Failure> {
         let cannot = |error: io::Error| Failure::error(format!("cannot read {name}: {error}"));
-        let mut from: Box<dyn Read> = Box::new(RetryInterrupted(from));
-        let mut head = read_head(&mut from).map_err(cannot)?;
-        if head.starts_with(GZIP_MAGIC) {
-            return Err(Failure::error(format!(
-                "{name}: it is compressed with gzip; decompress it, as in `zcat FILE | strata kv import -`"
-            )));
+        let head = read_part(&mut from).map_err(cannot)?;
+        for (offset, signature, kind) in SIGNATURES {
+            if head.get(offset..offset + signature.len()) == Some(signature) {
+                return Err(Failure::error(format!("{name}: it is {kind}")));
+            }
         }
+        // A binary key may begin like the mark of UTF-16. Rows in UTF-16 also have zero bytes, in
+        // their separators.
         let marked = Encoding::for_bom(&head).map(|(encoding, _)| encoding);
-        let marked = marked.filter(|marked| is_text && *marked != encoding_rs::UTF_8);
-        if let Some(encoding) = encoding.or(marked) {
-            from = Box::new(Decoded::new(Cursor::new(head).chain(from), encoding));
-            head = read_head(&mut from).map_err(cannot)?;
-        }
-        let rest = BufReader::with_capacity(READ_BYTES, from);
+        let marked = marked.filter(|marked| *marked != encoding_rs::UTF_8 && head.contains(&0));
+        let mut decoder = encoding.or(marked).map(Encoding::new_decoder);
+        let is_short = head.len() < PART_BYTES;
+        let head = decode(&mut decoder, head).map_err(cannot)?;
         Ok(Input {
-            name: name.to_owned(),
-            from: Box::new(Cursor::new(head.clone()).chain(rest)),
-            is_short: (head.len() as u64) < HEAD_BYTES,
-            head,
+            from: (!is_short).then_some(from),
+            decoder,
+            is_short,
             bar: progress::bar(bytes_total),
-            lines: 0,
-            bytes: 0,
-            crc32: crc32fast::Hasher::new(),
+            ..Self::of(name, head)
         })
     }
 
-    /// Returns the first 64 KiB without any byte-order mark, and whether that is the whole input.
-    pub fn head(&self) -> (&[u8], bool) {
-        let head = self.head.trim_prefix(BOM);
-        (head, self.is_short)
+    /// Creates an input that ends after `head`.
+    pub(super) fn of(name: &str, head: Vec<u8>) -> Self {
+        // Some Mac programs end lines with a bare `\r`. A file with a single tab has only one row,
+        // whose value may contain that character.
+        let has_rows = head.iter().filter(|byte| **byte == b'\t').count() > 1;
+        let is_mac = has_rows && !head.contains(&b'\n') && head.contains(&b'\r');
+        Input {
+            name: name.to_owned(),
+            from: None,
+            decoder: None,
+            is_short: true,
+            buffer: head.clone(),
+            taken: 0,
+            head,
+            line_end: if is_mac { b'\r' } else { b'\n' },
+            bar: ProgressBar::hidden(),
+            lines: 0,
+            bytes: 0,
+            crc32: crc32fast::Hasher::new(),
+        }
     }
 
-    /// Returns whether the input starts with a byte-order mark.
-    pub fn has_bom(&self) -> bool {
-        self.head.starts_with(BOM)
+    /// Returns a separate input that ends after the head.
+    pub fn preview(&self) -> Self {
+        Self::of(&self.name, self.head.clone())
     }
 
-    /// Skips the byte-order mark, if any. Must be called before anything else is consumed.
-    pub fn skip_bom(&mut self) -> Outcome {
-        if self.has_bom() {
-            self.fill()?;
-            self.take(BOM.len())?;
+    /// Returns the first 64 KiB, including any byte-order mark.
+    pub fn head(&self) -> &[u8] {
+        &self.head
+    }
+
+    /// Returns whether the head is the whole input.
+    pub fn is_short(&self) -> bool {
+        self.is_short
+    }
+
+    /// Returns the byte that ends a line.
+    pub fn line_end(&self) -> u8 {
+        self.line_end
+    }
+
+    /// Skips byte-order marks. A file that was joined with `cat` can have one before any row.
+    pub fn skip_marks(&mut self) -> Outcome {
+        while self.fill()?.starts_with(BOM) {
+            self.take(BOM.len());
         }
         Ok(())
     }
@@ -133,24 +188,29 @@ impl Input {
 
     /// Returns the next bytes without consuming them. The result is empty at the end of the input.
     pub fn fill(&mut self) -> Result<&[u8], Failure> {
-        let (name, line) = (&self.name, self.lines + 1);
-        let cannot = |error| Failure::error(format!("cannot read {name} at line {line}: {error}"));
-        self.from.fill_buf().map_err(cannot)
+        while self.buffer.len() - self.taken < LOOKAHEAD_BYTES
+            && let Some(from) = &mut self.from
+        {
+            let (name, line) = (&self.name, self.lines + 1);
+            let cannot =
+                |error| Failure::error(format!("cannot read {name} at line {line}: {error}"));
+            let part = read_part(from).map_err(cannot)?;
+            self.from.take_if(|_| part.len() < PART_BYTES);
+            let part = decode(&mut self.decoder, part).map_err(cannot)?;
+            self.buffer = [&self.buffer[self.taken..], &part].concat();
+            self.taken = 0;
+        }
+        Ok(&self.buffer[self.taken..])
     }
 
     /// Consumes `count` bytes, which must not exceed what [`Input::fill`] returned.
-    pub fn take(&mut self, count: usize) -> Outcome {
-        if count == 0 {
-            return Ok(());
-        }
-        self.fill()?;
-        let taken = &self.from.fill_buf().expect("the buffer is not empty")[..count];
+    pub fn take(&mut self, count: usize) {
+        let taken = &self.buffer[self.taken..][..count];
         self.crc32.update(taken);
-        self.lines += taken.iter().filter(|byte| **byte == b'\n').count() as u64;
+        self.lines += taken.iter().filter(|byte| **byte == self.line_end).count() as u64;
         self.bytes += count as u64;
-        self.from.consume(count);
+        self.taken += count;
         self.bar.inc(count as u64);
-        Ok(())
     }
 
     /// Skips to the position that an earlier run saved.
@@ -170,7 +230,7 @@ impl Input {
             }
             let line = buffered.iter().position(|byte| *byte == b'\n');
             let line = line.map_or(buffered.len(), |index| index + 1);
-            self.take(usize::try_from(left).unwrap_or(usize::MAX).min(line))?;
+            self.take(usize::try_from(left).unwrap_or(usize::MAX).min(line));
         }
         // Compare byte offsets rather than line counts, because the last line may have no newline.
         if position.bytes.is_some_and(|bytes| bytes != self.bytes)
@@ -185,92 +245,27 @@ impl Input {
     }
 }
 
-/// The first bytes of a gzip file (RFC 1952). An exported file cannot be mistaken for gzip, because
-/// `export` escapes these bytes.
-const GZIP_MAGIC: &[u8] = b"\x1f\x8b\x08";
-/// The byte-order mark in UTF-8.
-const BOM: &[u8] = b"\xef\xbb\xbf";
-
-fn read_head(from: &mut impl Read) -> io::Result<Vec<u8>> {
-    let mut head = Vec::new();
-    from.take(HEAD_BYTES).read_to_end(&mut head)?;
-    Ok(head)
+/// Returns fewer than [`PART_BYTES`] only at the end of the input.
+fn read_part(from: &mut impl Read) -> io::Result<Vec<u8>> {
+    let mut part = Vec::new();
+    from.take(PART_BYTES as u64).read_to_end(&mut part)?;
+    Ok(part)
 }
 
-/// Retries reads that were interrupted by a signal.
-struct RetryInterrupted(Box<dyn Read>);
-
-impl Read for RetryInterrupted {
-    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
-        loop {
-            match self.0.read(out) {
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                result => return result,
-            }
-        }
-    }
-}
-
-/// Converts text from another encoding to UTF-8. Malformed text causes an error instead of
-/// producing replacement characters.
-struct Decoded<R> {
-    from: R,
-    encoding: &'static Encoding,
-    /// `None` after the end of the input.
-    decoder: Option<Decoder>,
-    raw: Vec<u8>,
-    text: Vec<u8>,
-    /// Number of bytes of `text` that have already been returned.
-    read: usize,
-}
-
-impl<R: Read> Decoded<R> {
-    const RAW_BYTES: usize = 64 << 10;
-
-    fn new(from: R, encoding: &'static Encoding) -> Self {
-        Decoded {
-            from,
-            encoding,
-            decoder: Some(encoding.new_decoder()),
-            raw: vec![0; Self::RAW_BYTES],
-            text: Vec::new(),
-            read: 0,
-        }
-    }
-
-    /// Reads and decodes the next part of the source. Returns false at the end.
-    fn decode(&mut self) -> io::Result<bool> {
-        let Some(decoder) = &mut self.decoder else {
-            return Ok(false);
-        };
-        let raw = self.from.read(&mut self.raw)?;
-        self.read = 0;
-        let capacity = decoder.max_utf8_buffer_length_without_replacement(raw);
-        self.text.resize(capacity.unwrap_or(usize::MAX), 0);
-        let (result, _, written) =
-            decoder.decode_to_utf8_without_replacement(&self.raw[..raw], &mut self.text, raw == 0);
-        self.text.truncate(written);
-        if let DecoderResult::Malformed(..) = result {
-            let reason = format!("it is not valid {} text", self.encoding.name());
-            return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
-        }
-        if raw == 0 {
-            self.decoder = None;
-        }
-        Ok(true)
-    }
-}
-
-impl<R: Read> Read for Decoded<R> {
-    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
-        while self.read == self.text.len() {
-            if !self.decode()? {
-                return Ok(0);
-            }
-        }
-        let count = out.len().min(self.text.len() - self.read);
-        out[..count].copy_from_slice(&self.text[self.read..][..count]);
-        self.read += count;
-        Ok(count)
+/// Converts a part of the input to UTF-8. Malformed text causes an error instead of producing
+/// replacement characters.
+fn decode(decoder: &mut Option<Decoder>, part: Vec<u8>) -> io::Result<Vec<u8>> {
+    let Some(decoder) = decoder else {
+        return Ok(part);
+    };
+    let capacity = decoder.max_utf8_buffer_length_without_replacement(part.len());
+    let mut text = String::with_capacity(capacity.unwrap_or_default());
+    let is_last = part.len() < PART_BYTES;
+    match decoder.decode_to_string_without_replacement(&part, &mut text, is_last) {
+        (DecoderResult::InputEmpty, _) => Ok(text.into_bytes()),
+        _ => Err(io::Error::other(format!(
+            "it is not valid {} text",
+            decoder.encoding().name()
+        ))),
     }
 }

@@ -1,8 +1,9 @@
 //! `strata kv import`: writes the rows of a file as batches of puts. In `strata txn import`, each
 //! batch is a transaction.
 //!
-//! 1. Without `--rows`, the format is detected from the first 64 KiB. A file whose format is
-//!    ambiguous is rejected (`detect`).
+//! 1. Without `--rows`, the format is detected from the first 64 KiB. The file is rejected if
+//!    its format (`detect`) or the meaning of its first rows (`suspects`) is ambiguous. CSV and TSV
+//!    share one reader (`table`).
 //! 2. Rows are parsed in order and collected into a batch, up to a row and size limit. The parts of
 //!    a batch are written concurrently, in no fixed order. A repeated key therefore starts a new
 //!    batch, which ensures that the later row wins.
@@ -23,8 +24,11 @@ mod checkpoint;
 mod csv;
 mod detect;
 mod input;
+mod layout;
+mod lines;
 mod records;
 mod suspects;
+mod table;
 mod tsv;
 
 use super::rows::{self, Row};
@@ -39,9 +43,9 @@ use input::{Input, Position};
 use nix::sys::signal::Signal;
 use records::Records;
 use serde_json::json;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use strata_client::{Error, Transaction, TxnError};
-use suspects::Suspects;
+use table::Table;
 
 /// Maximum number of rows in a batch.
 const BATCH_ROWS_MAX: usize = 4096;
@@ -57,16 +61,8 @@ pub async fn run(global: &Global, space: Space<'_>, args: &ImportArgs) -> Outcom
             "--resume requires a file: a pipe cannot be reread".into(),
         ));
     }
-    let by_extension = rows::format_by_extension(&args.file);
-    let is_text = matches!(args.rows.or(by_extension), Some(Rows::Json | Rows::Csv));
-    let mut input = Input::open(&args.file, args.encoding, is_text)?;
-    let mut records = open_records(&mut input, args, by_extension)?;
-    if keeps_bom(args) && input.has_bom() {
-        output::note(&format!(
-            "{}: it starts with a byte-order mark, which --rows tsv makes part of the first key",
-            args.file
-        ));
-    }
+    let mut input = Input::open(&args.file, args.encoding)?;
+    let mut records = open_records(&mut input, args, space.hex)?;
     let resumed = match &checkpoint {
         Some(checkpoint) if args.resume => checkpoint.read()?,
         _ => Written::default(),
@@ -88,7 +84,6 @@ pub async fn run(global: &Global, space: Space<'_>, args: &ImportArgs) -> Outcom
     }
     let mut import = Import {
         connection: space.connect(global).await?,
-        suspects: Suspects::default(),
         checkpoint,
         file: args.file.clone(),
         bar: input.bar(),
@@ -115,16 +110,10 @@ pub async fn run(global: &Global, space: Space<'_>, args: &ImportArgs) -> Outcom
     };
     import.bar.finish_and_clear();
     result?;
-    // JSON has no titles or totals.
-    if !matches!(records, Records::Json { .. }) {
-        for warning in import.suspects.warnings(matches!(records, Records::Tsv(_))) {
-            output::note(&format!("warning: {}: {warning}", args.file));
+    if let Records::Table(table) = &records {
+        for note in table.notes(&args.file) {
+            output::note(&note);
         }
-    }
-    if let (Records::Tsv(_), None, Some(note)) =
-        (&records, &args.columns, import.suspects.expiry_note())
-    {
-        output::note(&format!("{}: {note}", args.file));
     }
     if let Some(checkpoint) = &import.checkpoint {
         checkpoint.remove()?;
@@ -139,55 +128,26 @@ pub async fn run(global: &Global, space: Space<'_>, args: &ImportArgs) -> Outcom
 }
 
 /// Determines the row format, and advances to the first row.
-fn open_records(
-    input: &mut Input,
-    args: &ImportArgs,
-    by_extension: Option<Rows>,
-) -> Result<Records, Failure> {
+fn open_records(input: &mut Input, args: &ImportArgs, hex: bool) -> Result<Records, Failure> {
     let refused = |reason: String| Failure::error(format!("{}: {reason}", args.file));
+    let by_extension = rows::format_by_extension(&args.file);
     let has_csv_flags = args.columns.is_some() || args.separator.is_some();
-    let (head, is_all) = input.head();
-    let row_format = match args.rows.or(args.dialect.and(Some(Rows::Tsv))) {
-        // With `--rows tsv`, the file may contain any bytes, so its encoding is not checked.
-        Some(Rows::Tsv) => Rows::Tsv,
-        Some(row_format) => {
-            detect::check_text(head, false).map_err(refused)?;
-            row_format
-        }
-        None if has_csv_flags && !matches!(by_extension, Some(Rows::Json | Rows::Tsv)) => Rows::Csv,
-        None => {
-            let row_format = detect::guess(by_extension, head, is_all).map_err(refused)?;
-            if row_format == Rows::Tsv && args.columns.is_none() {
-                detect::check_no_header(head, is_all).map_err(refused)?;
-            }
-            row_format
-        }
-    };
+    let specified = args.rows.or(args.dialect.and(Some(Rows::Tsv)));
+    let row_format = specified.unwrap_or_else(|| match by_extension {
+        None | Some(Rows::Csv) if has_csv_flags => Rows::Csv,
+        _ => detect::guess(by_extension, input),
+    });
     check_flags(args, row_format)?;
-    if !keeps_bom(args) {
-        input.skip_bom()?;
+    // With `--rows tsv`, the file may contain any bytes.
+    if specified != Some(Rows::Tsv) {
+        detect::check_text(input.head(), row_format == Rows::Tsv).map_err(refused)?;
     }
-    Ok(match row_format {
-        Rows::Json => Records::json(input)?,
-        Rows::Tsv => Records::Tsv(tsv::TsvRows::open(input, args)?),
-        Rows::Csv => {
-            let (head, is_all) = input.head();
-            let columns = args.columns.clone().unwrap_or_default();
-            let layout = csv::layout(head, is_all, args.separator, &columns).map_err(refused)?;
-            if layout.separator == b'\t' && (args.rows.is_none() || head.contains(&b'\\')) {
-                output::note(&format!(
-                    "warning: {}: it is read as CSV, which removes quotes and keeps backslashes; for TSV, use --rows tsv or --dialect",
-                    args.file
-                ));
-            }
-            Records::Csv(Box::new(csv::CsvRows::open(input, layout)?))
-        }
-    })
-}
-
-/// Plain `--rows tsv` takes every byte as data.
-fn keeps_bom(args: &ImportArgs) -> bool {
-    args.rows == Some(Rows::Tsv) && args.columns.is_none()
+    let table = match row_format {
+        Rows::Json => return Records::json(input),
+        Rows::Tsv => Table::tsv(input, args, hex),
+        Rows::Csv => Table::csv(input, args),
+    };
+    Ok(Records::Table(Box::new(table.map_err(refused)?)))
 }
 
 fn check_flags(args: &ImportArgs, row_format: Rows) -> Outcome {
@@ -254,7 +214,6 @@ impl From<TxnError> for WriteError {
 
 struct Import<'a> {
     connection: Connection<'a>,
-    suspects: Suspects,
     checkpoint: Option<Checkpoint>,
     file: String,
     bar: ProgressBar,
@@ -285,7 +244,6 @@ impl Import<'_> {
             if self.batch.is_full_for(&row) {
                 self.write(before).await?;
             }
-            self.suspects.inspect(line, &row);
             self.batch.push(line, row);
             before = input.position();
         }
@@ -317,15 +275,14 @@ impl Import<'_> {
             };
             return Ok(self.connection.commit(put_all).await?);
         }
-        let mut by_ttl: BTreeMap<u64, Vec<(Bytes, Bytes)>> = BTreeMap::new();
-        for (_, row) in rows {
-            let pairs = by_ttl.entry(row.ttl_seconds).or_default();
-            pairs.push((row.key.clone(), row.value.clone()));
-        }
-        for (ttl, pairs) in by_ttl {
-            self.connection.raw.batch_put(pairs, ttl).await?;
-        }
-        Ok(())
+        let rows = rows
+            .iter()
+            .map(|(_, row)| (row.key.clone(), row.value.clone(), row.ttl_seconds));
+        Ok(self
+            .connection
+            .raw
+            .batch_put_with_ttls(rows.collect())
+            .await?)
     }
 
     /// Writes a batch row by row until the store refuses a row. The returned error names that row's

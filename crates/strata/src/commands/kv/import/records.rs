@@ -1,27 +1,18 @@
 //! Reads rows from an input, each with the number of its first line.
 
-use super::csv::CsvRows;
-use super::input::Input;
-use super::tsv::{TsvRows, take_line};
-use crate::commands::kv::rows::{self, Row};
+use super::input::{Input, ROW_BYTES_MAX};
+use super::table::Table;
+use super::tsv::{take_line, too_long};
+use crate::commands::kv::rows::{self, Found};
 use crate::exit::Failure;
-
-/// Maximum size of a row in the file. It fits the largest allowed value, even with every byte
-/// escaped.
-pub const ROW_BYTES_MAX: usize = 64 << 20;
-
-/// The result of reading one row: the number of its first line, and the parsed row or an error
-/// message.
-pub type Found = (u64, Result<Row, String>);
 
 /// A row reader for one of the formats.
 pub enum Records {
-    Tsv(TsvRows),
     Json {
         /// Whether the rows are enclosed in an array.
         in_array: bool,
     },
-    Csv(Box<CsvRows>),
+    Table(Box<Table>),
 }
 
 impl Records {
@@ -32,7 +23,7 @@ impl Records {
     pub fn json(input: &mut Input) -> Result<Self, Failure> {
         let in_array = next_visible(input)? == Some(b'[');
         if in_array {
-            input.take(1)?;
+            input.take(1);
         }
         Ok(Records::Json { in_array })
     }
@@ -43,28 +34,19 @@ impl Records {
     /// If the input cannot be read.
     pub fn next(&mut self, input: &mut Input, hex: bool) -> Result<Option<Found>, Failure> {
         match self {
-            Records::Tsv(rows) => rows.next(input, hex),
             Records::Json { in_array } => next_json(input, *in_array, hex),
-            Records::Csv(rows) => rows.next(input, hex),
+            Records::Table(table) => table.next(input, hex),
         }
     }
 }
 
-pub fn too_long() -> String {
-    format!("longer than {ROW_BYTES_MAX} bytes; check the file format")
-}
-
-/// Skips whitespace and commas, and returns the next byte without consuming it.
+/// Skips whitespace, commas and byte-order marks, and returns the next byte without consuming it.
 fn next_visible(input: &mut Input) -> Result<Option<u8>, Failure> {
     loop {
-        let buffered = input.fill()?;
-        let is_between = |byte: &&u8| byte.is_ascii_whitespace() || **byte == b',';
-        let between = buffered.iter().take_while(is_between).count();
-        let found = buffered.get(between).copied();
-        let at_end = buffered.is_empty();
-        input.take(between)?;
-        if found.is_some() || at_end {
-            return Ok(found);
+        input.skip_marks()?;
+        match input.fill()?.first() {
+            Some(byte) if byte.is_ascii_whitespace() || *byte == b',' => input.take(1),
+            found => return Ok(found.copied()),
         }
     }
 }
@@ -81,7 +63,7 @@ fn next_json(input: &mut Input, in_array: bool, hex: bool) -> Result<Option<Foun
         }
         None => Ok(None),
         Some(b']') if in_array => {
-            input.take(1)?;
+            input.take(1);
             let after = next_visible(input)?;
             let reason = || "unexpected data after the array of rows".to_owned();
             Ok(after.map(|_| (input.line(), Err(reason()))))
@@ -105,10 +87,13 @@ fn take_line_end(input: &mut Input) -> Result<(), Failure> {
         let is_blank = |byte: &&u8| matches!(byte, b' ' | b'\t' | b'\r' | b',');
         let blank = buffered.iter().take_while(is_blank).count();
         match buffered.get(blank) {
-            Some(b'\n') => return input.take(blank + 1),
+            Some(b'\n') => {
+                input.take(blank + 1);
+                return Ok(());
+            }
             Some(_) => return Ok(()),
             None if buffered.is_empty() => return Ok(()),
-            None => input.take(blank)?,
+            None => input.take(blank),
         }
     }
 }
@@ -117,7 +102,7 @@ fn take_line_end(input: &mut Input) -> Result<(), Failure> {
 /// consumes one line instead.
 fn take_object(input: &mut Input) -> Result<Result<Vec<u8>, String>, Failure> {
     if input.fill()?.first() != Some(&b'{') {
-        return Ok(take_line(input, None)?.unwrap_or(Ok(Vec::new())));
+        return take_line(input, None);
     }
     let mut text = Vec::new();
     let (mut depth, mut in_string, mut escaped) = (0_u32, false, false);
@@ -140,7 +125,7 @@ fn take_object(input: &mut Input) -> Result<Result<Vec<u8>, String>, Failure> {
         let end = buffered.iter().position(&mut ends);
         let count = end.map_or(buffered.len(), |end| end + 1);
         text.extend_from_slice(&buffered[..count]);
-        input.take(count)?;
+        input.take(count);
         if end.is_some() {
             return Ok(Ok(text));
         }

@@ -1,5 +1,7 @@
 //! Tests importing files that were saved by other programs, and files that are corrupt.
 
+mod saved_files;
+
 use super::*;
 use crate::args::{Command, KvArgs, KvCommand};
 use crate::text;
@@ -24,14 +26,8 @@ fn import_batch_ends_at_a_duplicate_key_or_the_size_limit() {
     assert!(batch.is_full_for(&row("c", 1)));
 }
 
-/// Returns each row of a file, formatted as `line: key=value/ttl` or as an error message. Each
-/// valid row is paired with the input position just after it.
-fn rows_of(
-    name: &str,
-    content: &[u8],
-    args: &[&str],
-    upto: &Position,
-) -> Result<Vec<(String, Option<Position>)>, Failure> {
+/// Returns the input, its reader, and whether it is hexadecimal.
+fn open(name: &str, content: &[u8], args: &[&str]) -> Result<(Input, Records, bool), Failure> {
     let words = [&["strata", "kv", "import", name], args].concat();
     let command = crate::tests::parse_valid(words).command;
     let Command::Kv(KvArgs { hex, command, .. }) = command else {
@@ -40,11 +36,36 @@ fn rows_of(
     let KvCommand::Import(args) = command else {
         unreachable!("expected an import")
     };
-    let by_extension = rows::format_by_extension(name);
-    let is_text = matches!(args.rows.or(by_extension), Some(Rows::Json | Rows::Csv));
     let from = Box::new(Cursor::new(content.to_vec()));
-    let mut input = Input::new(name, from, None, args.encoding, is_text)?;
-    let mut records = open_records(&mut input, &args, by_extension)?;
+    let mut input = Input::new(name, from, None, args.encoding)?;
+    let records = open_records(&mut input, &args, hex)?;
+    Ok((input, records, hex))
+}
+
+/// Returns the warnings and notes that follow the import of a table.
+fn notes_of(content: &str, args: &[&str]) -> Vec<String> {
+    let opened = open("-", content.as_bytes(), args).map_err(message);
+    let (mut input, Records::Table(mut table), hex) = opened.unwrap() else {
+        unreachable!("expected a table")
+    };
+    while table
+        .next(&mut input, hex)
+        .map_err(message)
+        .unwrap()
+        .is_some()
+    {}
+    table.notes("-")
+}
+
+/// Returns each row of a file, formatted as `line: key=value/ttl` or as an error message. Each
+/// valid row is paired with the input position just after it.
+fn rows_of(
+    name: &str,
+    content: &[u8],
+    args: &[&str],
+    upto: &Position,
+) -> Result<Vec<(String, Option<Position>)>, Failure> {
+    let (mut input, mut records, hex) = open(name, content, args)?;
     if *upto != Position::default() {
         input.skip_to(upto)?;
     }
@@ -101,14 +122,15 @@ fn common_file_formats_and_encodings_are_imported() {
             "a.tsv",
             b"\xef\xbb\xbfa\t1\n",
             &["--rows", "tsv"],
-            &["1: \u{feff}a=1/0"],
+            &["1: a=1/0"],
         ),
         (
             "a.tsv",
             b"a\t1\t3600\n\n  \nb\t2\t\n",
-            &[],
+            &["--rows", "tsv"],
             &["1: a=1/3600", "4: b=2/0"],
         ),
+        ("a.tsv", &utf16("a\t1\nb\t2", true), &[], &ab),
         (
             "a.tsv",
             &utf16("a\t1\nb\t2", true),
@@ -192,7 +214,7 @@ fn common_file_formats_and_encodings_are_imported() {
 
 #[test]
 fn advice_about_a_header_keeps_the_escapes_decoded() {
-    let content = b"key\tvalue\nbanner\tone\\ntwo\ndir\tC:\\\\data\n";
+    let content = b"id\tname\nbanner\tone\\ntwo\ndir\tC:\\\\data\n";
     for name in ["a.tsv", "a.txt", "-"] {
         let refusal = imported(name, content, &[]).unwrap_err();
         let advice = refusal.split_once("use ").unwrap().1;
@@ -206,12 +228,11 @@ fn advice_about_a_header_keeps_the_escapes_decoded() {
 
 #[test]
 fn advice_about_other_columns_keeps_the_escapes_decoded() {
-    let mut suspects = Suspects::default();
-    suspects.inspect(1, &rows::parse_tsv(b"id\tname", false).unwrap());
+    let warning = notes_of("id\tname\n", &["--rows", "tsv"]).remove(0);
     let too_wide = rows::parse_tsv(b"id\tname\tcity\tage", false).unwrap_err();
-    for advice in [suspects.warnings(true).next().unwrap(), too_wide] {
+    for advice in [warning, too_wide] {
         let words = advice.split_once("use ").unwrap().1.split(' ');
-        let mut flags = Vec::from_iter(words.take_while(|word| *word != "with"));
+        let mut flags = Vec::from_iter(words.take(3));
         flags.push("id,name");
         for name in ["a.tsv", "a.txt", "-"] {
             let rows = imported(name, b"id\tname\n1\tone\\ntwo\n", &flags);
@@ -264,9 +285,9 @@ fn tsv_of_databases_is_decoded_or_refused() {
         (
             "k\tv\na\t1\t2",
             "--columns k,v",
-            "2: the header has 2 columns",
+            "2: it has 3 columns, but the first row has 2",
         ),
-        ("a\t1", "--columns 1,3", "1: it has no column 3"),
+        ("a\t1", "--columns 1,3", "the value is expected in column 3"),
         ("a\t1", "--dialect mysql --rows csv", "only to TSV"),
     ] {
         let found = read(content, flags);
@@ -407,7 +428,7 @@ fn resume_skips_imported_rows_only_if_they_are_unchanged() {
 /// valid row.
 #[test]
 fn fuzz_import_files() {
-    let corpus: [(&str, &[u8], &[&str]); 8] = [
+    let corpus: [(&str, &[u8], &[&str]); 9] = [
         (
             "a",
             b"a\t1\\\n2\t\\N\nb\\0\t\\\t\n",
@@ -418,7 +439,12 @@ fn fuzz_import_files() {
             b"v\tk\n\\f\ta\n\\.\n",
             &["--dialect", "postgres", "--columns", "k,v"],
         ),
-        ("a.tsv", b"a\t1\t60\r\nb\\x00\t\"2\"\n", &[]),
+        ("a.tsv", b"a\t1\t60\nb\\x00\t\"2\"\n", &[]),
+        (
+            "a",
+            b"Stock\t\r\nKey\tValue\r\na\t1\r\n\xef\xbb\xbfKey\tValue\r\n",
+            &[],
+        ),
         ("a", b"\xef\xbb\xbfa\t1\n{b}\t2", &["--rows", "tsv"]),
         (
             "a.json",
@@ -484,7 +510,7 @@ fn interrupted_reads_neither_lose_nor_repeat_data() {
             from: Cursor::new(text.clone().into_bytes()),
             is_next: false,
         };
-        let input = Input::new("rows.tsv", Box::new(from), None, encoding, false);
+        let input = Input::new("rows.tsv", Box::new(from), None, encoding);
         let mut input = input.map_err(message).unwrap();
         let mut read = Vec::new();
         loop {
@@ -492,7 +518,7 @@ fn interrupted_reads_neither_lose_nor_repeat_data() {
             if buffered.is_empty() {
                 break;
             }
-            input.take(buffered.len()).map_err(message).unwrap();
+            input.take(buffered.len());
             read.extend(buffered);
         }
         let is_whole = read == text.as_bytes();
