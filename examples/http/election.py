@@ -13,7 +13,7 @@ from strata_http import Api, ApiError, Json
 
 def lead(api: Api, name: str, address: str = "") -> Iterator[Json]:
     """Campaigns forever. While it holds the lock, yields the check that fences a write."""
-    request = {"owner": uuid.uuid4().hex, "value": address, "ttl": 5, "wait": 15}
+    request = {"owner": uuid.uuid4().hex, "value": address, "ttl": 5, "wait": 10}
     while True:
         try:
             # The same request waits for the lock, and then renews it.

@@ -17,7 +17,7 @@ while len(sys.argv) > 3:
     api.repeat("POST", "lock/", request, key=f"{service}/{instance}")
     time.sleep(1.5)
 while True:
-    # After 15 s without a change, the response is an empty 304.
+    # After 10 s without a change, the response is an empty 304.
     if found := api.repeat("GET", "lock", prefix=f"{service}/", after=version):
         version = found["version"]
         print(*sorted(item["value"] for item in found["items"]), flush=True)

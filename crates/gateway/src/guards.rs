@@ -66,5 +66,12 @@ pub(crate) fn check_enabled(settings: &Settings) -> Result<()> {
 fn is_known(hosts: &[String], host: &str) -> bool {
     host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
         || host.eq_ignore_ascii_case("localhost")
-        || hosts.iter().any(|known| known.eq_ignore_ascii_case(host))
+        || (hosts.iter()).any(|known| undotted(known).eq_ignore_ascii_case(undotted(host)))
+}
+
+/// Removes the final dot, with which a caller skips its DNS search domains. A single label keeps it:
+/// `node1` is a local name, whereas `node1.` is a top-level domain that someone else may own.
+fn undotted(host: &str) -> &str {
+    let name = host.strip_suffix('.');
+    name.filter(|name| name.contains('.')).unwrap_or(host)
 }

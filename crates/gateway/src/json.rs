@@ -1,4 +1,4 @@
-//! The JSON forms of bytes, versions and lists.
+//! The JSON forms of bytes, versions, integers and lists.
 
 use std::fmt::{self, Display};
 use std::marker::PhantomData;
@@ -8,6 +8,7 @@ use bytes::Bytes;
 use serde::de::value::MapAccessDeserializer;
 use serde::de::{DeserializeOwned, Error, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde_json::value::RawValue;
 
 use crate::document::is_worth_packing;
 use crate::problem::{Code, Result};
@@ -17,6 +18,8 @@ pub(crate) const ITEMS_MAX: usize = 1000;
 /// Maximum number of keys in any other request.
 pub(crate) const KEYS_MAX: usize = 256;
 pub(crate) const TOO_MANY_KEYS: &str = "a request may name at most 256 keys, or 1000 in `get`";
+/// From this number on, a float may be the rounded form of another integer.
+const INEXACT_FLOAT_MIN: f64 = (1_u64 << f64::MANTISSA_DIGITS) as f64;
 
 /// Parses a request's body. An error names the field.
 pub(crate) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T> {
@@ -126,6 +129,32 @@ impl<'de, T: FromStr<Err: Display>> Deserialize<'de> for Text<T> {
             .parse()
             .map(Text)
             .map_err(Error::custom)
+    }
+}
+
+/// An integer. As in JSON Schema, it may be written like `60.0` or `6e1`, which is how many languages
+/// print a computed number.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Integer<T>(pub(crate) T);
+
+impl<T: FromStr + TryFrom<i64>> FromStr for Integer<T> {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let is_exact = |float: &f64| float.fract() == 0.0 && float.abs() < INEXACT_FLOAT_MIN;
+        let of_float = || T::try_from(text.parse().ok().filter(is_exact)? as i64).ok();
+        let integer = text.parse().ok().or_else(of_float);
+        integer
+            .map(Integer)
+            .ok_or("expected an integer within this field's range")
+    }
+}
+
+impl<'de, T: FromStr + TryFrom<i64>> Deserialize<'de> for Integer<T> {
+    fn deserialize<D: Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
+        // serde_json's own floats can be off by their last digit, which would change a sum.
+        let text = <&RawValue>::deserialize(input)?.get();
+        text.parse().map_err(Error::custom)
     }
 }
 

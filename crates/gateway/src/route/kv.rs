@@ -11,7 +11,7 @@ use super::page::Page;
 use super::{Call, JSON, Visit, absent, content, no_content};
 use crate::Response;
 use crate::clients::hints::Kind;
-use crate::json::{self, Data};
+use crate::json::{self, Data, Integer};
 use crate::problem::{Code, Member, Result};
 use crate::query::invalid;
 
@@ -58,7 +58,7 @@ pub(super) async fn hint(call: &Call<'_>, route: &str) -> Option<&'static str> {
 }
 
 pub(super) async fn put(call: &Call<'_>) -> Result<Response> {
-    let ttl = call.query.get("ttl", "a number of seconds")?.unwrap_or(0);
+    let Integer(ttl) = (call.query.get("ttl", "a number of seconds")?).unwrap_or_default();
     let client = call.clients().await?.raw;
     client
         .put_with_ttl(&call.key, call.body.clone(), ttl)
@@ -109,8 +109,8 @@ struct Update {
     old: Option<Option<Data>>,
     #[serde(default, deserialize_with = "json::present")]
     new: Option<Option<Data>>,
-    add: Option<i64>,
-    ttl: Option<u64>,
+    add: Option<Integer<i64>>,
+    ttl: Option<Integer<u64>>,
 }
 
 pub(super) async fn update(call: &Call<'_>) -> Result<Response> {
@@ -121,7 +121,7 @@ pub(super) async fn update(call: &Call<'_>) -> Result<Response> {
         add,
         ttl,
     } = json::parse(&call.body)?;
-    let ttl = ttl.unwrap_or(0);
+    let Integer(ttl) = ttl.unwrap_or_default();
     if key.0.is_empty() {
         return Err(invalid("key", "at least one byte"));
     }
@@ -131,7 +131,7 @@ pub(super) async fn update(call: &Call<'_>) -> Result<Response> {
         // meant `null`, forgetting `new` would delete the key.
         (None, None, _) => Err(invalid("old", "given, unless the request has `add`")),
         (None, _, None) => Err(invalid("new", "given, unless the request has `add`")),
-        (Some(amount), None | Some(None), None | Some(None)) => {
+        (Some(Integer(amount)), None | Some(None), None | Some(None)) => {
             let add = async |clerk: &mut Clerk| clerk.add(&key.0, amount, ttl).await;
             let sum = call
                 .gateway

@@ -12,7 +12,7 @@ use tokio::time::sleep;
 use super::wait::{Wait, deadline};
 use super::{Call, JSON, content, no_content, only};
 use crate::Response;
-use crate::json::{self, Data, Text};
+use crate::json::{self, Data, Integer, Text};
 use crate::problem::{Code, Result};
 use crate::query::invalid;
 
@@ -24,10 +24,10 @@ const POLL_PAUSE: Duration = Duration::from_millis(500);
 #[serde(deny_unknown_fields)]
 struct Acquire {
     owner: Option<String>,
-    ttl: u64,
+    ttl: Integer<u64>,
     token: Option<Text<u64>>,
     value: Option<String>,
-    wait: Option<u64>,
+    wait: Option<Integer<u64>>,
 }
 
 #[derive(Serialize)]
@@ -70,8 +70,8 @@ pub(super) async fn holder(call: &Call<'_>) -> Result<Response> {
 
 pub(super) async fn acquire(call: &Call<'_>) -> Result<Response> {
     let request: Acquire = json::parse(&call.body)?;
-    let ttl = Duration::from_secs(request.ttl);
-    let seconds = request.wait.unwrap_or(0);
+    let ttl = Duration::from_secs(request.ttl.0);
+    let Integer(seconds) = request.wait.unwrap_or_default();
     let wait = (seconds > 0).then(|| deadline(seconds)).transpose()?;
     if request.token.is_none() && request.owner.is_none() {
         return Err(invalid("owner", "given, unless `token` renews the lock"));

@@ -14,9 +14,9 @@ use crate::query::{Query, invalid};
 use crate::{Response, guards};
 
 const WAIT_SECONDS_MAX: u64 = 60;
-/// How long a request waits for a change by default. This is below the timeouts in the sample
-/// configurations for proxies, which would otherwise end the request with an error.
-const WAIT_SECONDS_DEFAULT: u64 = 15;
+/// How long a request waits for a change by default. This is below the usual timeouts of proxies,
+/// such as Envoy's 15 s, which would otherwise end the request with an error.
+const WAIT_SECONDS_DEFAULT: u64 = 10;
 
 /// The parameters of a request that waits until its keys change after a version, or until a
 /// deadline.
