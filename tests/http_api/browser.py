@@ -2,6 +2,7 @@
 
 import json
 import shlex
+from dataclasses import replace
 from urllib.parse import quote
 
 from pages import browse
@@ -16,7 +17,10 @@ def test_folders_are_skipped_and_pages_omit_no_key(api: Client) -> None:
     first = browse(api, prefix=api.prefix)
     second = first.follow("Next page")
     equal(first.entries() + second.entries(), ["big/", "big0", *names, "z/"])
-    assert "Next page" not in second.text
+    assert "Next page" not in second.text and "Previous page" not in first.text
+    again = second.follow("Previous page")
+    equal((again.entries(), "Previous page" in again.text), (first.entries(), False))
+    equal(again.follow("Next page").entries(), second.entries())
     equal(second.follow("z/").follow("a/").entries(), ["b"])
     equal(browse(api, prefix=f"{api.prefix}bi").entries(), ["big/", "big0"])
 
@@ -27,21 +31,44 @@ def test_each_large_folder_costs_one_of_twenty_reads(api: Client) -> None:
         api.txn(put=[put(f"{api.prefix}{folder}{number}", 1) for number in range(150)])
     first = browse(api, prefix=api.prefix)
     equal((first.entries(), first.follow("Next page").entries()), (folders[:20], folders[20:]))
+    equal(first.follow("Next page").follow("Previous page").entries(), folders[:20])
 
 
 def test_key_shows_its_value_expiry_holder_and_changes(api: Client) -> None:
     api.put(f"{api.prefix}json", b'{"b":1,"a":2}')
     api.put(f"{api.prefix}json", b'{"b":1,"a":3}')
     api.expect(204, "PUT", f"kv/{api.prefix}raw?ttl=100000", b"\xff\x00")
-    api.expect(200, "POST", f"lock/{api.prefix}lock", {"owner": "worker", "ttl": 3600})
+    api.expect(200, "POST", f"lock/{api.prefix}lock", {"owner": "worker", "ttl": 3600, "value": "h"})
     folder = browse(api, prefix=api.prefix)
     page = folder.follow("json")
     equal(page.texts("pre")[0], '{\n  "b": 1,\n  "a": 3\n}')
-    equal((page.texts("del"), page.texts("ins")[0]), (['  "a": 2'], '  "a": 3'))
+    equal((page.texts("del"), page.texts("ins")[0]), (['  "a": 2\n'], '  "a": 3\n'))
+    equal(page.texts("title"), [f"{api.prefix}json in keyspace DEFAULT · StrataKV"])
     assert '"a": 2' in page.follow("View before").texts("pre")[0]
     raw = folder.follow("raw").text
-    assert "ff00" in raw and "expires in" in raw, raw
-    assert "worker holds" in folder.follow("lock").text
+    assert "ff00" in raw and "expires in 1d 3h" in raw, raw
+    lock = folder.follow("lock").text
+    assert "worker holds" in lock and '"value": "h"' in lock, lock
+
+
+def test_change_at_the_end_of_a_long_value_is_shown_against_any_version(api: Client) -> None:
+    for end in (b"A", b"B", b"C\n"):
+        api.put(api.prefix, b"word " * 15_000 + end)
+    page = browse(api, key=api.prefix)
+    equal((page.texts("del"), page.texts("ins")[:2]), (["B", "A"], ["C\n", "B"]))
+    compared = page.follow("Compare with the value at the top")
+    equal((compared.texts("del"), compared.texts("ins")), (["A"], ["C\n"]))
+    api.put(api.prefix, b"42\n")
+    assert "ends with a line break" in browse(api, key=api.prefix, at="now").text
+
+
+def test_empty_list_leads_to_the_keys(api: Client) -> None:
+    key = f"{api.prefix}C:\\temp"
+    api.expect(204, "PUT", f"kv/?key={quote(key)}", b"v")
+    page = browse(replace(api, keyspace=None), prefix=key)
+    assert "no such keys in API v1." in page.text, page.text
+    equal(page.follow("DEFAULT").entries(), [r"C:\\temp"])
+    assert "Raw keys have no earlier versions" in browse(api, prefix=key, at="-0s").text
 
 
 def test_binary_keys_and_values_with_many_quotes_are_shown(api: Client) -> None:
@@ -77,6 +104,16 @@ def test_deletion_among_other_writes_is_found_and_undone(api: Client) -> None:
     equal(api.get(f"txn/{api.prefix}other"), b"24")
 
 
+def test_history_after_a_range_deletion_denies_no_earlier_change(api: Client) -> None:
+    for folder in ("erased", "spared"):
+        api.put(f"{api.prefix}{folder}/a")
+    api.strata(f"txn delete-range --keyspace DEFAULT --prefix {api.prefix}erased/")
+    whole = browse(api, prefix=api.prefix, history="true").text
+    assert "has changed here since" in whole and "Folders that it has spared" in whole, whole
+    spared = browse(api, prefix=f"{api.prefix}spared/", history="true").text
+    assert "1 written" in spared and "Folders that" not in spared, spared
+
+
 def test_hostile_keys_and_values_stay_text(api: Client) -> None:
     markup = "\"'><img src=x>"
     for key, shown in [
@@ -98,7 +135,7 @@ def test_hostile_keys_and_values_stay_text(api: Client) -> None:
 
 
 def test_invalid_parameters_are_explained(api: Client) -> None:
-    for name, value in [("prefix", "\\"), ("at", "soon"), ("history", "2"), ("key", "k" * 9000)]:
+    for name, value in [("at", "soon"), ("history", "2"), ("key", "k" * 9000)]:
         page = browse(api, None, **{name: value})
         assert page.status in (400, 413) and page.texts("p"), (name, page.status, page.text)
 

@@ -2,7 +2,7 @@
 
 from contextlib import closing
 from html.parser import HTMLParser
-from urllib.parse import urlencode
+from urllib.parse import urlencode, urljoin
 
 from support import Client, Headers, eventually
 
@@ -12,7 +12,7 @@ class Page(HTMLParser):
 
     def __init__(self, api: Client, url: str, headers: Headers) -> None:
         super().__init__()
-        self.api, self.text = api, ""
+        self.api, self.url, self.text = api, url, ""
         # The name, the attributes and the leading text of each element.
         self.elements: list[tuple[str, dict[str, str | None], list[str]]] = []
         self.open: list[str] = []
@@ -43,7 +43,8 @@ class Page(HTMLParser):
     def follow(self, label: str) -> "Page":
         urls = [link["href"] for tag, link, text in self.elements if (tag, text) == ("a", [label])]
         assert urls, f"no link {label!r} in {self.text!r:.2000}"
-        return load(self.api, str(urls[0]))
+        [base] = [link["href"] for tag, link, _ in self.elements if tag == "base"]
+        return load(self.api, urljoin(urljoin(self.url, base), urls[0]))
 
 
 def load(api: Client, url: str, headers: Headers = None) -> Page:

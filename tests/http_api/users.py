@@ -80,6 +80,11 @@ def test_key_browser_shows_only_the_granted_keys(api: Client) -> None:
                 equal((name, text in page.text), (name, name == "alice"))
 
 
+def test_key_browser_lists_only_the_granted_keyspaces(api: Client) -> None:
+    for viewer, names in [(api, {"alice", "bob"}), (user(api, "alice"), {"alice"})]:
+        equal(set(browse(viewer, prefix=api.prefix).texts("a")) & {"alice", "bob"}, names)
+
+
 def test_only_the_certificate_names_the_user(api: Client) -> None:
     for method, target, body in routes(api.prefix):
         user(api, "stranger").expect("denied", method, target, body)

@@ -1,4 +1,7 @@
 //! The layout and the headers that the key browser shares with a node's status page.
+//!
+//! A proxy may publish a node under a path such as `/strata/`, which the node cannot know. No URL in a
+//! page therefore begins with a slash. Each is relative to the node's [`Root`].
 
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
@@ -6,11 +9,20 @@ use http::StatusCode;
 use http::header::CONTENT_TYPE;
 use maud::{DOCTYPE, Html, html};
 
-/// The URL path of the key browser.
-pub(crate) const BROWSER_PATH: &str = "/api/browse";
+/// The URL of the key browser.
+pub(crate) const BROWSER_URL: &str = "api/browse";
 
 const POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'; \
-    img-src data:; form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
+    img-src data:; form-action 'self'; base-uri 'self'; frame-ancestors 'none'";
+
+/// Where the node's root is, as seen from a page.
+#[derive(Clone, Copy)]
+pub enum Root {
+    /// For a page such as `/` or `/find`.
+    Here,
+    /// For a page such as `/nodes/1`.
+    Above,
+}
 
 /// Responds with a page that other sites can neither frame nor embed.
 pub fn response(code: StatusCode, body: impl Into<Body>) -> Response {
@@ -32,19 +44,20 @@ pub fn style() -> Response {
 }
 
 /// Wraps `body` in the layout of a page. `tools` ends the header.
-pub fn document(title: &str, style_path: &str, tools: Html, body: Html) -> String {
+pub fn document(root: Root, title: &str, style_url: &str, tools: Html, body: Html) -> String {
     let page = html! {
         (DOCTYPE)
         html lang="en" {
             head {
                 meta charset="utf-8";
+                base href=(match root { Root::Here => "./", Root::Above => "../" });
                 meta name="viewport" content="width=device-width, initial-scale=1";
                 title { (title) " · StrataKV" }
                 link rel="icon" href="data:,";
-                link rel="stylesheet" href=(style_path);
+                link rel="stylesheet" href=(style_url);
             }
             body {
-                header { a href="/" { "StrataKV" } a href=(BROWSER_PATH) { "Keys" } (tools) }
+                header { a href="./" { "StrataKV" } a href=(BROWSER_URL) { "Keys" } (tools) }
                 (body)
             }
         }

@@ -27,7 +27,7 @@ mod tests;
 mod turns;
 mod watch;
 
-pub use browser::link as browser_link;
+pub use browser::{link as browser_link, search_link as browser_search_link};
 pub use moment::parse_moment;
 pub use strata_client::OwnNode;
 
@@ -76,6 +76,8 @@ pub struct Settings {
     pub is_enabled: Arc<dyn Fn() -> bool + Send + Sync>,
     /// Returns whether the node cannot reach a majority.
     pub is_cut_off: Arc<dyn Fn() -> bool + Send + Sync>,
+    /// Returns the names of the keyspaces that the user with this name may read.
+    pub keyspaces: Arc<dyn Fn(String) -> Vec<String> + Send + Sync>,
     /// Becomes true when the node stops.
     pub stopping: tokio::sync::watch::Receiver<bool>,
 }
@@ -129,11 +131,11 @@ impl Gateway {
         if is_head {
             *request.method_mut() = Method::GET;
         }
-        let result = match (request.method(), request.uri().path()) {
-            (&Method::GET, html::BROWSER_PATH) => {
+        let result = match (request.method(), request.uri().path().trim_prefix('/')) {
+            (&Method::GET, html::BROWSER_URL) => {
                 Ok(Box::pin(browser::page(&self, user, request.into_parts().0)).await)
             }
-            (&Method::GET, browser::STYLE_PATH) => Ok(html::style()),
+            (&Method::GET, browser::STYLE_URL) => Ok(html::style()),
             _ => self.clone().execute(user, request).await,
         };
         let mut response = result.unwrap_or_else(|problem| problem.into_response(&self.budget));

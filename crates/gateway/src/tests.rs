@@ -10,7 +10,7 @@ use proptest::test_runner::RngSeed;
 
 use super::*;
 use crate::document::Document;
-use crate::json::Data;
+use crate::json::{Data, Integer};
 use crate::problem::Problem;
 use crate::query::Query;
 
@@ -23,9 +23,10 @@ fn gateway(memory_bytes: usize) -> Arc<Gateway> {
         },
         security: None,
         memory_bytes,
-        hosts: vec!["kv.example".into()],
+        hosts: vec!["kv.example".into(), "node1".into(), "pod.example.".into()],
         is_enabled: Arc::new(|| true),
         is_cut_off: Arc::new(|| false),
+        keyspaces: Arc::new(|_| vec!["shop".into()]),
         stopping: tokio::sync::watch::channel(false).1,
     })
 }
@@ -60,6 +61,11 @@ async fn plaintext_request_needs_a_host_that_cannot_be_rebound() {
         ("127.0.0.1:2379", Code::NoRoute),
         ("[::1]:2379", Code::NoRoute),
         ("KV.example", Code::NoRoute),
+        ("kv.example.:2379", Code::NoRoute),
+        ("pod.example", Code::NoRoute),
+        ("node1", Code::NoRoute),
+        ("node1.", Code::Host),
+        ("kv.example..", Code::Host),
         ("localhost.other.example", Code::Host),
         ("127.0.0.1.other.example", Code::Host),
         ("", Code::Host),
@@ -104,6 +110,28 @@ async fn bad_input_duration_at_the_limit_of_its_type_is_invalid() {
     assert_eq!(problem(gateway(0), request).await.code, Code::Invalid);
 }
 
+#[test]
+fn integer_may_have_any_form_that_is_exact() {
+    for (text, expected) in [
+        ("60.0", Some(60)),
+        ("-6e1", Some(-60)),
+        ("9007199254740991.0", Some((1 << 53) - 1)),
+        ("9223372036854775807", Some(i64::MAX)),
+        ("9007199254740993.0", None),
+        ("9223372036854775808", None),
+        ("1.5", None),
+        ("1e999", None),
+        (r#""1""#, None),
+    ] {
+        assert_eq!(
+            serde_json::from_str(text).ok(),
+            expected.map(Integer),
+            "{text}"
+        );
+    }
+    assert!("-1.0".parse::<Integer<u64>>().is_err());
+}
+
 const REQUESTS: &[&str] = &[
     "GET txn?prefix=a%ff&start=b+&end=c&limit=10&reverse=true&at=-1h10m ",
     "GET txn/a%2Fb?keyspace=k&at=2026-05-04T12:30:00Z ",
@@ -115,6 +143,9 @@ const REQUESTS: &[&str] = &[
     "PUT kv/a?ttl=5 value",
     "PUT txn/?key=.. value",
     r#"POST kv {"key":{"hex":"ff"},"old":null,"new":"é","ttl":1}"#,
+    r#"POST kv {"key":"a","add":1.0,"ttl":6e1}"#,
+    r#"POST lock/a {"owner":"o","ttl":60.0,"wait":1.0}"#,
+    "PUT kv/a?ttl=60.0 value",
     r#"POST txn {"check":[{"key":"a","version":null},{"lock":"l","token":"1"}],"delete":["a"]}"#,
     r#"POST lock/a {"owner":"o","ttl":3,"token":"7"}"#,
 ];
@@ -180,6 +211,15 @@ async fn browse(gateway: Arc<Gateway>, target: &str, host: &'static str) -> (u16
 }
 
 #[tokio::test]
+async fn head_of_a_page_is_that_of_its_get() {
+    let head = request("HEAD", "browse?at=soon", ()).unwrap();
+    let response = gateway(1 << 20).serve(None, head).await;
+    let (status, page) = browse(gateway(1 << 20), "browse?at=soon", "localhost").await;
+    assert_eq!(response.status(), status);
+    assert_eq!(response.headers()[CONTENT_LENGTH], page.len().to_string());
+}
+
+#[tokio::test]
 async fn every_page_obeys_the_host_check_and_the_limits_of_the_api() {
     for target in [
         "browse",
@@ -190,6 +230,7 @@ async fn every_page_obeys_the_host_check_and_the_limits_of_the_api() {
         let gateway = gateway(1 << 20);
         let (status, page) = browse(gateway.clone(), target, "other.example").await;
         assert!(status == 403 && page.contains("unknown host"), "{page}");
+        assert!(!page.contains("shop"), "{page}");
 
         let unsent = gateway
             .clone()

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use axum::body::Body;
 use axum::http::{HeaderValue, Request, Response, Version, header};
+use strata_access::{Permissions, listed_scopes};
 use strata_gateway::{Gateway, OwnNode, Settings};
 use strata_server::config::sizing::Budgets;
 use strata_server::{ApiHook, ApiRefusal, Backend, NodeError, ServerMetrics};
@@ -104,6 +105,7 @@ impl Drop for Api {
 
 fn settings(backend: &Backend, node: OwnNode, stopping: watch::Receiver<bool>) -> Settings {
     let (control, cluster) = (backend.control.clone(), backend.control.cluster().clone());
+    let access = cluster.clone();
     let host = node.address.rsplit_once(':').map(|(host, _)| host);
     let hosts = backend.config.http_hosts().chain(host);
     Settings {
@@ -115,8 +117,18 @@ fn settings(backend: &Backend, node: OwnNode, stopping: watch::Receiver<bool>) -
             (cluster.decisions().http_api).is_some_and(|switch| switch.enabled)
         }),
         is_cut_off: Arc::new(move || control.connectivity().is_some_and(|links| links.is_cut_off)),
+        keyspaces: Arc::new(move |user| keyspaces(&Permissions::new(access.access(), &user))),
         stopping,
     }
+}
+
+/// Returns the names of the keyspaces that a user may read. The others stay secret.
+fn keyspaces(user: &Permissions) -> Vec<String> {
+    let scopes = listed_scopes(user.policy()).into_iter();
+    let granted = scopes.filter(|(scope, _)| {
+        scope.keyspace_id.is_some() && scope.prefix.is_empty() && user.admit_usage(scope).is_ok()
+    });
+    granted.map(|(_, row)| row.keyspace).collect()
 }
 
 fn refuse(refusal: ApiRefusal, version: Version) -> Response<Body> {

@@ -6,9 +6,9 @@
 use maud::{Html, html};
 use strata_client::Scan;
 use strata_keys::text::printable;
-use strata_keys::{prefix_end, successor};
+use strata_keys::{is_before, prefix_end, range_contains, successor};
 
-use super::place::Place;
+use super::place::{Key, Place};
 use crate::problem::{Code, Result};
 use crate::route::{Call, kv, read};
 
@@ -22,12 +22,13 @@ const LIST_BYTES: usize = 32 << 10;
 /// returns up to one key more than a list holds.
 const READS_MAX: usize = 20;
 
-#[derive(Default)]
 struct List {
     /// The keys that lie directly in the listed folder, and the prefixes of its subfolders.
     entries: Vec<Vec<u8>>,
     /// The key at which the folder's next page starts, or `None` if the folder has no more keys.
     next: Option<Vec<u8>>,
+    /// The key before which the previous page ends, or `None` if this is the first page.
+    previous: Option<Vec<u8>>,
 }
 
 pub(super) async fn list(call: &Call<'_>, place: &Place) -> Result<Html> {
@@ -44,7 +45,9 @@ pub(super) async fn list(call: &Call<'_>, place: &Place) -> Result<Html> {
     if place.kind != "txn" && place.at.is_empty() {
         lists.push(("Raw keys", "raw", read_list(call, place, true).await?));
     }
-    lists.retain(|(_, _, list)| !list.entries.is_empty());
+    lists.retain(|(_, _, list)| {
+        !list.entries.is_empty() || list.previous.is_some() || list.next.is_some()
+    });
     let prefix = place.prefix.0.as_slice();
     // The page's heading already shows the prefix up to its last `/`, so that part is omitted from
     // the name of each listed key.
@@ -54,7 +57,14 @@ pub(super) async fn list(call: &Call<'_>, place: &Place) -> Result<Html> {
         .map_or(0, |slash| slash + 1);
     Ok(html! {
         (place.tabs())
-        @if lists.is_empty() { p.quiet { "There are no keys here that you may read." } }
+        @if lists.is_empty() {
+            p.quiet {
+                "There are no such keys in " (place.space())
+                @if call.user.is_some() { " that you may read" }
+                ". Other keyspaces have their own keys."
+                @if !place.at.is_empty() { " Raw keys have no earlier versions, so only the present lists them." }
+            }
+        }
         @for (title, kind, list) in lists {
             h2 { (title) }
             ul.entries {
@@ -67,8 +77,10 @@ pub(super) async fn list(call: &Call<'_>, place: &Place) -> Result<Html> {
                     }
                 }
             }
-            @if let Some(start) = &list.next {
-                p { a rel="next" href=(place.link(&[("prefix", prefix), ("start", start), ("kind", kind.as_bytes())])) { "Next page" } }
+            @let link = |bound, key| place.link(&[("prefix", prefix), (bound, key), ("kind", kind.as_bytes())]);
+            p.pages {
+                @if let Some(end) = &list.previous { a rel="prev" href=(link("end", end)) { "Previous page" } }
+                @if let Some(start) = &list.next { a rel="next" href=(link("start", start)) { "Next page" } }
             }
         }
     })
@@ -83,34 +95,43 @@ pub(super) fn folder_of<'a>(key: &'a [u8], prefix: &[u8]) -> Option<&'a [u8]> {
     Some(&key[..=prefix.len() + slash])
 }
 
+/// Reads the entries from the page's `start` on, or else those before its `end`.
 async fn read_list(call: &Call<'_>, place: &Place, is_raw: bool) -> Result<List> {
-    let (prefix, range) = (place.prefix.0.as_slice(), Scan::prefix(&place.prefix.0));
-    let (mut list, mut bytes) = (List::default(), 0);
-    let mut start = prefix.max(&place.start.0).to_vec();
+    let (prefix, reverse) = (place.prefix.0.as_slice(), !place.end.0.is_empty());
+    // The range of the keys that are not listed yet.
+    let (mut start, mut end) = (prefix.max(&place.start.0).to_vec(), prefix_end(prefix));
+    if reverse && is_before(&place.end.0, &end) {
+        end.clone_from(&place.end.0);
+    }
+    let (mut entries, mut bytes, mut has_more) = (Vec::new(), 0, false);
     for _ in 0..READS_MAX {
-        if !strata_keys::is_before(&start, &range.end) {
-            return Ok(list);
+        if !is_before(&start, &end) {
+            break;
         }
         let scan = Scan {
             limit: Some(ENTRIES_MAX + 1),
             keys_only: true,
-            ..Scan::range(&start, &range.end)
+            reverse,
+            ..Scan::range(&start, &end)
         };
-        let mut scanned = 0;
+        let (mut scanned, mut is_full) = (0, false);
         let visit = &mut |key: bytes::Bytes, _, _| {
             scanned += 1;
-            if key < start {
+            if !range_contains(&start, &end, &key) {
                 return Ok(true);
             }
-            if list.entries.len() == ENTRIES_MAX || bytes >= LIST_BYTES {
-                list.next = Some(start.clone());
+            is_full = entries.len() == ENTRIES_MAX || bytes >= LIST_BYTES;
+            if is_full {
                 return Ok(false);
             }
             let folder = folder_of(&key, prefix);
-            start = folder.map_or_else(|| successor(&key), prefix_end);
             let entry = folder.unwrap_or(&key);
+            match reverse {
+                true => end = entry.to_vec(),
+                false => start = folder.map_or_else(|| successor(&key), prefix_end),
+            }
             bytes += entry.len();
-            list.entries.push(entry.to_vec());
+            entries.push(entry.to_vec());
             Ok(true)
         };
         let result = match is_raw {
@@ -120,13 +141,23 @@ async fn read_list(call: &Call<'_>, place: &Place, is_raw: bool) -> Result<List>
         match result {
             // The cluster's API v1 mode allows only raw keys. Treat that as an empty list of
             // transactional keys instead of an error, so that the page can still show the raw ones.
-            Err(problem) if problem.code == Code::ApiV1Raw => return Ok(list),
+            Err(problem) if problem.code == Code::ApiV1Raw => break,
             result => result?,
         }
-        if list.next.is_some() || scanned <= ENTRIES_MAX {
-            return Ok(list);
+        has_more = is_full || scanned > ENTRIES_MAX && is_before(&start, &end);
+        if is_full || !has_more {
+            break;
         }
     }
-    list.next = Some(start);
-    Ok(list)
+    entries.sort();
+    let given = |key: &Key| (!key.0.is_empty()).then(|| key.0.clone());
+    let (previous, next) = match reverse {
+        true => (has_more.then_some(end), given(&place.end)),
+        false => (given(&place.start), has_more.then_some(start)),
+    };
+    Ok(List {
+        entries,
+        next,
+        previous,
+    })
 }

@@ -3,11 +3,13 @@
 use std::time::Duration;
 
 use maud::{Html, html};
+use strata_client::txn::HistoryLimit;
 use strata_keys::text::{abbreviated, printable};
 
+use super::difference::Comparer;
 use super::folder::folder_of;
 use super::place::Place;
-use super::{value, within};
+use super::within;
 use crate::html::prose;
 use crate::problem::Result;
 use crate::route::Call;
@@ -25,15 +27,19 @@ async fn read_page(call: &Call<'_>) -> Result<History> {
 
 pub(super) async fn of_key(call: &Call<'_>, place: &Place, host: &str) -> Result<Html> {
     let history = read_page(call).await?;
-    let text = |commit: &Commit| Some(value::text(&commit.value.as_ref()?.0));
+    let comparer = Comparer::new();
     Ok(list(host, &history, place, |index, commit| {
-        let older = history.items.get(index + 1).and_then(text);
+        let older = (history.items.get(index + 1)).and_then(|older| older.value.as_ref());
+        let version = commit.entry.version.0.to_string();
         html! {
-            @if let Some(newer) = text(commit) {
+            @if let Some(newer) = &commit.value {
                 @if history.next.is_some() && index + 1 == history.items.len() {
                     p.quiet { "The previous version is on the next page, so this is the whole value:" }
                 }
-                (value::difference(&older.unwrap_or_default(), &newer))
+                (comparer.render(older.map(|older| &older.0[..]), &newer.0))
+                @if index > 1 {
+                    a href=(place.link(&[("key", &place.key.0), ("since", version.as_bytes())])) { "Compare with the value at the top" }
+                }
             } @else {
                 b.state-bad { "deleted" }
             }
@@ -78,7 +84,7 @@ fn list(
 ) -> Html {
     let older = history.items.last().and_then(|commit| commit.entry.before);
     html! {
-        @if history.items.is_empty() { p.quiet { "No transactional key has changed here." } }
+        @if history.items.is_empty() { p.quiet { "No transactional key has changed here since " (history.begins.date) "." } }
         ol.commits {
             @for (index, commit) in history.items.iter().enumerate() {
                 li {
@@ -104,6 +110,11 @@ fn list(
         @if let (Some(_), Some(older)) = (&history.next, older) {
             p { a rel="next" href=(place.link_at(&older.0.to_string(), place.history)) { "Older changes" } }
         }
-        p.quiet { "History begins at " (history.begins.date) ": " (prose(history.begins.text)) }
+        // One erased key ends the history of every folder above it, but not that of their other keys.
+        @let is_erased = history.begins.text == HistoryLimit::Erased.text();
+        p class=(if is_erased { "problem" } else { "quiet" }) {
+            "History begins at " (history.begins.date) ": " (prose(history.begins.text)) "."
+            @if is_erased && place.key.0.is_empty() { " Folders that it has spared have their earlier history: open one." }
+        }
     }
 }

@@ -2,27 +2,35 @@
 
 use bytes::Bytes;
 use bytesize::ByteSize;
+use jiff::SignedDuration;
 use maud::{Html, html};
 
-use super::place::{Place, query};
+use super::difference::Comparer;
+use super::place::{Place, moment, query};
 use super::{history, value};
 use crate::html::prose;
 use crate::problem::{Code, Result};
 use crate::route::{Call, kv, lock, read};
 
+const DAY_SECONDS: u64 = 86_400;
+
 /// What a page shows of a value.
 struct Shown {
     size: ByteSize,
     text: String,
+    /// Whether the text ends with white space, which a reader cannot see.
+    is_padded: bool,
     /// The seconds until a raw key expires, or 0 for never.
     ttl: Option<u64>,
 }
 
 impl Shown {
     fn of(value: Bytes) -> Self {
+        let text = value::text(&value);
         Shown {
             size: ByteSize(value.len() as u64),
-            text: value::text(&value),
+            is_padded: text.ends_with(char::is_whitespace),
+            text,
             ttl: None,
         }
     }
@@ -60,13 +68,14 @@ pub(super) async fn show(call: &Call<'_>, place: &Place, host: &str) -> Result<H
             @if is_raw { "Raw key" } @else { "Transactional key" }
             @if let Ok(shown) = &found {
                 " · " (shown.size)
+                @if shown.is_padded { " · ends with a line break or a space" }
                 @match shown.ttl {
                     Some(0) => " · never expires",
-                    Some(seconds) => { " · expires in " (seconds) " s" },
+                    Some(seconds) => { " · expires in " (lasting(seconds)) },
                     None => {},
                 }
             }
-            " · " a href={ "/find?by=hex&mode=" (if is_raw { "raw" } else { "txn" }) "&" (search) } { "its region" }
+            " · " a href={ "find?by=hex&mode=" (if is_raw { "raw" } else { "txn" }) "&" (search) } { "its region" }
         }
         @match found {
             Ok(shown) => pre.value { (shown.text) },
@@ -88,7 +97,7 @@ pub(super) async fn show(call: &Call<'_>, place: &Place, host: &str) -> Result<H
     Ok(html! {
         (Html::from_already_escaped(facts))
         @if let Some(holder) = holder {
-            p { "This is a lock, which " b { bdi { (holder.owner) } } " holds for another " (holder.time_left.as_secs()) " s." }
+            p { "This is a lock, which " b { bdi { (holder.owner) } } " holds for another " (lasting(holder.time_left.as_secs())) "." }
         }
         h2 { "History" }
         @match versions {
@@ -96,4 +105,30 @@ pub(super) async fn show(call: &Call<'_>, place: &Place, host: &str) -> Result<H
             Err(problem) => p.problem { (prose(&problem.detail)) },
         }
     })
+}
+
+/// Renders the changes of the key's value between the page's two times.
+pub(super) async fn compare(call: &mut Call<'_>, place: &Place) -> Result<Html> {
+    let new = read::value(call, |value, _| Ok(value)).await?.0.ok();
+    // This value stays in memory during the second read.
+    let mut reservation = call.gateway.budget.reservation();
+    reservation.resize(new.as_ref().map_or(0, Bytes::len))?;
+    call.query.set("at", place.since.clone());
+    let old = read::value(call, |value, _| Ok(value)).await?.0.ok();
+    Ok(html! {
+        h2 { "Compared with its value " (moment(&place.since).unwrap_or_default()) }
+        @match new {
+            Some(new) => (Comparer::new().render(old.as_deref(), &new)),
+            None => p.state-bad { "The key does not exist." },
+        }
+    })
+}
+
+/// Formats seconds like `2d 23h 45m 29s`.
+fn lasting(seconds: u64) -> String {
+    let rest = SignedDuration::from_secs((seconds % DAY_SECONDS) as i64);
+    match seconds / DAY_SECONDS {
+        0 => format!("{rest:#}"),
+        days => format!("{days}d {rest:#}"),
+    }
 }

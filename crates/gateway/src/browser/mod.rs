@@ -9,6 +9,7 @@
 //! * A page shows nothing of the node's own state, which only administrators may see.
 //! * A page has no script, makes a limited number of reads, and ends within [`PAGE_TIME`].
 
+mod difference;
 mod folder;
 mod history;
 mod key;
@@ -26,25 +27,33 @@ use strata_client::environment::HTTP_CLIENT;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::html::{document, prose, response};
+use crate::html::{Root, document, prose, response};
 use crate::problem::{Code, Problem, Result};
 use crate::route::Call;
 use crate::slot::Slot;
 use crate::{Gateway, Response, guards};
 use place::Place;
-pub use place::link;
+pub use place::{link, search_link};
 
-/// The URL path of the key browser's style sheet. The status page serves the same sheet, but only
+/// The URL of the key browser's style sheet. The status page serves the same sheet, but only
 /// to administrators, whereas any user may use the key browser.
-pub(crate) const STYLE_PATH: &str = "/api/browse.css";
+pub(crate) const STYLE_URL: &str = "api/browse.css";
 /// How long a page may take, with all its reads.
 const PAGE_TIME: Duration = Duration::from_secs(30);
 
 pub(crate) async fn page(gateway: &Arc<Gateway>, user: Option<String>, head: Parts) -> Response {
     let parsed = axum::extract::Query::<Place>::try_from_uri(&head.uri);
-    let content = match &parsed {
-        Ok(place) => content(gateway, user, &head, place).await,
-        Err(error) => Err(Code::Invalid.because(error.to_string())),
+    let mut keyspaces = Vec::new();
+    let content = match (
+        guards::check_page(&gateway.settings, user.is_none(), &head),
+        &parsed,
+    ) {
+        (Err(problem), _) => Err(problem),
+        (_, Err(error)) => Err(Code::Invalid.because(error.to_string())),
+        (Ok(()), Ok(place)) => {
+            keyspaces = (gateway.settings.keyspaces)(user.clone().unwrap_or_default());
+            content(gateway, user, &head, place).await
+        }
     };
     let place = parsed.unwrap_or_default();
     let problem_text =
@@ -55,14 +64,16 @@ pub(crate) async fn page(gateway: &Arc<Gateway>, user: Option<String>, head: Par
     };
     let whole = |body| {
         document(
-            "Keys",
-            STYLE_PATH,
+            Root::Above,
+            &place.title(),
+            STYLE_URL,
             html! {},
             html! { main.browser { (body) } },
         )
     };
     let mut buffer = gateway.budget.buffer();
-    match buffer.push(whole(html! { (place.form()) (place.heading()) (content) }).as_bytes()) {
+    let body = html! { (place.form()) (place.keyspaces(&keyspaces)) (place.heading()) (content) };
+    match buffer.push(whole(body).as_bytes()) {
         Ok(()) => response(status, buffer.freeze()),
         // Only a message is small enough to be sent without the budget.
         Err(exhausted) => response(exhausted.status(), whole(problem_text(&exhausted))),
@@ -75,9 +86,8 @@ async fn content(
     head: &Parts,
     place: &Place,
 ) -> Result<Html> {
-    guards::check_page(&gateway.settings, user.is_none(), head)?;
     let (_connected, caller) = watch::channel(());
-    let call = Call {
+    let mut call = Call {
         gateway,
         slot: Slot::new(gateway.admit()?, caller),
         user,
@@ -90,7 +100,9 @@ async fn content(
         .map(|host| host.to_string())
         .unwrap_or_default();
     let read = async {
-        let content = if !call.key.is_empty() {
+        let content = if !call.key.is_empty() && !place.since.is_empty() {
+            key::compare(&mut call, place).await
+        } else if !call.key.is_empty() {
             key::show(&call, place, &host).await
         } else if place.history {
             history::of_prefix(&call, place, &host).await

@@ -1,41 +1,64 @@
-//! Formats values, and the differences between them.
+//! Formats values as indented JSON, as text, or in hexadecimal.
 
-use maud::{Html, html};
 use serde::de::IgnoredAny;
+use strata_client::txn::expired_lock;
 
 /// Maximum size of the text with which the key browser shows a value. Longer text is truncated.
 const TEXT_BYTES_MAX: usize = 64 << 10;
-/// The key browser shows a change of a value as removed lines and added lines. Each of the two
-/// parts is truncated at this size.
-const CHANGE_BYTES_MAX: usize = 2 << 10;
 /// Maximum indentation of JSON. Without it, deep nesting would square the size of the text.
 const DEPTH_MAX: usize = 12;
 const HEX_LINE_BYTES: usize = 16;
+/// In a lock's record, this character and a checksum separate the owner from its published value.
+const LOCK_VALUE_MARK: char = '\u{fdd0}';
+const LOCK_CHECKSUM_DIGITS: usize = 8;
 
-/// Returns the beginning of a value as indented JSON, as text, or else in hexadecimal.
+/// Returns the beginning of a value, in the first form that suits it.
 pub(super) fn text(value: &[u8]) -> String {
-    let is_binary = |character: char| character.is_control() && !character.is_ascii_whitespace();
-    let text = match str::from_utf8(value) {
-        Ok(text) if !text.contains(is_binary) => text,
-        _ => {
-            let lines = value
-                .chunks(HEX_LINE_BYTES)
-                .take(TEXT_BYTES_MAX / HEX_LINE_BYTES);
-            let lines = Vec::from_iter(lines.map(hex::encode)).join("\n");
-            return cut(&format!("(hexadecimal)\n{lines}"), TEXT_BYTES_MAX);
-        }
-    };
-    if text.len() <= TEXT_BYTES_MAX && serde_json::from_str::<IgnoredAny>(text).is_ok() {
-        return cut(&indent(text), TEXT_BYTES_MAX);
+    if let Some(text) = json(value).as_deref().or_else(|| plain(value)) {
+        return cut(text);
     }
-    cut(text, TEXT_BYTES_MAX)
+    let beginning = &value[..value.len().min(TEXT_BYTES_MAX)];
+    cut(format!("(hexadecimal)\n{}", hexadecimal(beginning)).trim_end())
 }
 
-fn cut(text: &str, bytes_max: usize) -> String {
-    match text.split_at(text.floor_char_boundary(bytes_max)) {
+fn cut(text: &str) -> String {
+    match text.split_at(text.floor_char_boundary(TEXT_BYTES_MAX)) {
         (whole, "") => whole.to_owned(),
         (beginning, _) => format!("{beginning}\n… (the rest is not shown)"),
     }
+}
+
+/// Returns a value that is text.
+pub(super) fn plain(value: &[u8]) -> Option<&str> {
+    let is_binary = |character: char| character.is_control() && !character.is_ascii_whitespace();
+    (str::from_utf8(value).ok()).filter(|text| !text.contains(is_binary))
+}
+
+pub(super) fn hexadecimal(value: &[u8]) -> String {
+    String::from_iter(
+        value
+            .chunks(HEX_LINE_BYTES)
+            .map(|line| hex::encode(line) + "\n"),
+    )
+}
+
+/// Indents a value that is a short JSON object or array. A number keeps its white space, because that
+/// decides whether it is a counter.
+pub(super) fn json(value: &[u8]) -> Option<String> {
+    let text = plain(value).filter(|text| text.len() <= TEXT_BYTES_MAX)?;
+    if !text.trim_start().starts_with(['{', '['])
+        || serde_json::from_str::<IgnoredAny>(text).is_err()
+    {
+        return None;
+    }
+    if let Some((owner, rest)) = text.split_once(LOCK_VALUE_MARK)
+        && let Some((checksum, published)) = rest.split_at_checked(LOCK_CHECKSUM_DIGITS)
+        && hex::decode(checksum).is_ok()
+        && expired_lock(value).is_some()
+    {
+        return Some(indent(&format!(r#"{owner}","value":"{published}"#)));
+    }
+    Some(indent(text))
 }
 
 /// Changes only the white space of valid JSON. A parser would also reorder fields and round numbers.
@@ -62,25 +85,6 @@ fn indent(json: &str) -> String {
         text.push(character);
     }
     text
-}
-
-/// Renders the difference between the old and the new text of a value. The lines that both have in
-/// common at the beginning and at the end are omitted.
-pub(super) fn difference(old: &str, new: &str) -> Html {
-    let [old, new] = [old, new].map(|text| Vec::from_iter(text.split('\n')));
-    let (mut old, mut new) = (old.as_slice(), new.as_slice());
-    while !old.is_empty() && old.first() == new.first() {
-        (old, new) = (&old[1..], &new[1..]);
-    }
-    while !old.is_empty() && old.last() == new.last() {
-        (old, new) = (&old[..old.len() - 1], &new[..new.len() - 1]);
-    }
-    let [removed, added] = [old, new].map(|lines| cut(&lines.join("\n"), CHANGE_BYTES_MAX));
-    html! {
-        @if !removed.is_empty() { del { (removed) } }
-        @if !added.is_empty() { ins { (added) } }
-        @if removed == added { span.quiet { "written, with no visible change" } }
-    }
 }
 
 #[cfg(test)]
@@ -119,19 +123,19 @@ mod tests {
     }
 
     #[test]
-    fn difference_omits_the_lines_that_both_begin_and_end_with() {
-        for (old, new, expected) in [
-            ("a\nb\nc", "a\n<\nc", "<del>b</del><ins>&lt;</ins>"),
-            ("a\na", "a", "<del>a</del>"),
-            ("", "a", "<ins>a</ins>"),
-            ("a", "a", "no visible change"),
-        ] {
-            let shown = difference(old, new).into_string();
-            assert!(shown.contains(expected), "{shown}");
-            assert_eq!(
-                shown.matches("</").count(),
-                expected.matches("</").count().max(1)
-            );
-        }
+    fn number_keeps_its_line_break() {
+        assert_eq!(text(b"42\n"), "42\n");
+    }
+
+    #[test]
+    fn only_a_lock_has_its_published_value_in_a_field_of_its_own() {
+        let owner = "worker-7\u{fdd0}044568ae10.0.0.7:80";
+        let lock = format!(r#"{{"owner":"{owner}","token":"7","expires_ms":9}}"#);
+        let shown = text(lock.as_bytes());
+        assert!(
+            shown.contains("\"worker-7\",\n  \"value\": \"10.0.0.7:80\","),
+            "{shown}"
+        );
+        assert!(text(lock.replace("token", "other").as_bytes()).contains(owner));
     }
 }

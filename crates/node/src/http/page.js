@@ -1,6 +1,10 @@
-// Sorts the regions, and refreshes the page every five seconds unless text is selected
-// or the page has a form. The page also works without it.
+// Sorts the regions, and refreshes the page every five seconds. Whenever it shows older data than
+// that, it says so. The page also works without this script.
 "use strict";
+const REFRESH_MS = 5000;
+const TIMEOUT_MS = 4000;
+// The title of the page whose content is shown. That of the cluster page is its verdict.
+let title = document.title;
 const shown = () => document.querySelector("main");
 const focusable = () => [...shown().querySelectorAll("a, summary")];
 const lists = () => [...shown().querySelectorAll(".rows")];
@@ -21,29 +25,41 @@ const sort = () => {
 };
 addEventListener("hashchange", sort);
 sort();
-setInterval(async () => {
-  if (document.hidden || String(getSelection()) !== "" || shown().querySelector("form")) return;
-  try {
-    const response = await fetch(location.href, { signal: AbortSignal.timeout(4000) });
-    const next = new DOMParser().parseFromString(await response.text(), "text/html");
-    const main = next.querySelector("main");
-    if (!main) throw new Error("the response is not a status page");
-    const open = openParts();
-    const scrolled = lists().map((list) => list.scrollTop);
-    const focused = focusable().indexOf(document.activeElement);
-    shown().replaceWith(main);
-    // A part stays as the reader has left it, unless the node now opens or closes it.
-    for (const part of shown().querySelectorAll("details")) {
-      const isAsBefore = served.get(part.id) === part.open;
-      served.set(part.id, part.open);
-      if (isAsBefore && open.has(part.id)) part.open = open.get(part.id);
-    }
-    sort();
-    lists().forEach((list, place) => { list.scrollTop = scrolled[place] ?? 0; });
-    focusable()[focused]?.focus({ preventScroll: true });
-    document.title = next.title;
-    document.body.classList.remove("stale");
-  } catch {
-    document.body.classList.add("stale");
+const replace = (main) => {
+  const open = openParts();
+  const scrolled = lists().map((list) => list.scrollTop);
+  const focused = focusable().indexOf(document.activeElement);
+  shown().replaceWith(main);
+  // A part stays as the reader has left it, unless the node now opens or closes it.
+  for (const part of shown().querySelectorAll("details")) {
+    const isAsBefore = served.get(part.id) === part.open;
+    served.set(part.id, part.open);
+    if (isAsBefore && open.has(part.id)) part.open = open.get(part.id);
   }
-}, 5000);
+  sort();
+  lists().forEach((list, place) => { list.scrollTop = scrolled[place] ?? 0; });
+  focusable()[focused]?.focus({ preventScroll: true });
+};
+const refresh = async () => {
+  try {
+    const response = await fetch(location.href, { signal: AbortSignal.timeout(TIMEOUT_MS) });
+    const next = new DOMParser().parseFromString(await response.text(), "text/html");
+    // A proxy's error page or login page may have a `main` too.
+    const main = next.querySelector("#stale ~ main");
+    if (!main) throw new Error("the response is not a status page");
+    // New content would clear a selection that the reader is about to copy. Only a new verdict may.
+    const isPaused = next.title === title && !getSelection().isCollapsed;
+    if (!isPaused) replace(main);
+    document.title = title = next.title;
+    document.body.dataset.state = isPaused ? "paused" : "current";
+  } catch {
+    document.title = "Not responding · StrataKV";
+    document.body.dataset.state = "stale";
+  }
+};
+// The search form shows no state, and a refresh would clear its fields.
+if (!shown().querySelector("form")) {
+  setInterval(refresh, REFRESH_MS);
+  // Browsers slow down or stop the timers of a hidden tab.
+  document.addEventListener("visibilitychange", refresh);
+}

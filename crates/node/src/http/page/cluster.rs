@@ -13,8 +13,8 @@ use strata_raftstore::SYSTEM_REGION_ID;
 
 use super::keys::busy_keys;
 use super::{
-    backups, events, findings, frame, lasting, note, response, scheduling, slow, transactions,
-    unknown, usage, when,
+    Root, backups, events, findings, frame, lasting, note, response, scheduling, slow,
+    transactions, unknown, usage, when,
 };
 use crate::http::Shared;
 use crate::http::plot::{latency, plot, short};
@@ -34,6 +34,7 @@ pub(in crate::http) async fn cluster(Extracted(state): Shared) -> Response {
     match page.is_empty() {
         false => response(StatusCode::OK, page.to_string()),
         true => note(
+            Root::Here,
             StatusCode::SERVICE_UNAVAILABLE,
             "This node has just started.",
             "Try again in a second.",
@@ -87,7 +88,7 @@ pub(crate) fn render(state: &State, now: Duration, at_ms: u64) -> String {
         (collapsed("slow", "Slow requests", slow::section(state, now)))
         (collapsed("regions", "Busiest and largest regions", html! {
             (used.map_or_else(unknown, |used| usage::regions(used, names)))
-            p { a href="/find?q=" { "Find a key's region" } }
+            p { a href="find?q=" { "Find a key's region" } }
         }))
         details.part #scheduling open[is_stuck] {
             summary { h2 { "Scheduling" } }
@@ -97,7 +98,7 @@ pub(crate) fn render(state: &State, now: Duration, at_ms: u64) -> String {
         (collapsed("backups", "Backups", backups::section(state, now)))
         footer { "As seen by this node at " (when(at_ms)) }
     };
-    frame(&headline, content)
+    frame(Root::Here, &headline, content)
 }
 
 /// Returns the CSS class and the headline, which says whether all keys are available.
@@ -166,7 +167,7 @@ fn nodes(state: &State, now: Duration) -> Html {
             tbody {
                 @for (id, known) in shown {
                     tr {
-                        td data-name="Node" { a href=(format!("/nodes/{id}")) { "node " (id) } }
+                        td data-name="Node" { a href=(format!("nodes/{id}")) { "node " (id) } }
                         td.text data-name="Address" { (known.address) }
                         (state_of(known))
                         @for (name, show) in COLUMNS { td data-name=(name) { (figure(known, show)) } }
@@ -238,6 +239,7 @@ pub(in crate::http) async fn node(Extracted(state): Shared, Path(id): Path<Strin
         .and_then(|id| Some((id, known.nodes.get(&id)?)));
     let Some((id, node)) = found else {
         return note(
+            Root::Above,
             StatusCode::NOT_FOUND,
             "Node not found.",
             "The cluster page lists all nodes.",
@@ -271,7 +273,7 @@ pub(in crate::http) async fn node(Extracted(state): Shared, Path(id): Path<Strin
         (plots(&history.hour(now), HOUR_STEP, current.is_some()))
         (collapsed("day", "The last day", plots(&history.day(now), DAY_STEP, current.is_some())))
     };
-    response(StatusCode::OK, frame(&title, content))
+    response(StatusCode::OK, frame(Root::Above, &title, content))
 }
 
 #[cfg(test)]
@@ -368,7 +370,13 @@ mod tests {
     #[test]
     fn graphs_nodes_and_events_precede_the_collapsed_sections() {
         let page = rendered(&state(3, "host", |_, _| ()));
-        let parts = ["<h1", "<svg", "/nodes/1", "Recent events", "class=\"part\""];
+        let parts = [
+            "<h1",
+            "<svg",
+            "\"nodes/1",
+            "Recent events",
+            "class=\"part\"",
+        ];
         let places = parts.map(|part| page.find(part).unwrap());
         assert!(places.is_sorted(), "{page}");
         assert!(!page.contains(" open>"), "{page}");
@@ -393,7 +401,7 @@ mod tests {
             "drain is stuck.</h1>",
             "running: 20. Regions left to change: 31.",
             " open><summary><h2>Scheduling",
-            "/regions/77",
+            "\"regions/77",
             "9 &lt;needs&gt; a",
         ] {
             assert!(page.contains(text), "{text}: {page}");

@@ -43,7 +43,7 @@ fn explain(finding: &Finding, id: &str, is_outage: bool, at_ms: u64) -> Html {
                     "For " (lasting(at_ms.saturating_sub(since))) ", since " (when(since)) ". "
                 }
                 @if !regions.is_empty() { "Regions include " }
-                @for region in regions { a href={ "/regions/" (region) } { (region) } " " }
+                @for region in regions { a href={ "regions/" (region) } { (region) } " " }
             }
         }
         @if finding.caused_by.is_some() {
@@ -111,7 +111,7 @@ mod tests {
     fn region_1_is_linked_only_if_it_is_counted() {
         let links = |regions| {
             let page = list(&[finding(Kind::NoMajority, None, regions)], None, 0).into_string();
-            page.matches("/regions/").count()
+            page.matches("\"regions/").count()
         };
         assert_eq!([links(&[1, 2, 3]), links(&[1]), links(&[2, 3])], [2, 1, 2]);
     }

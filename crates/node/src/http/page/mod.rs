@@ -22,7 +22,7 @@ use axum::response::{IntoResponse, Response};
 use maud::{Html, html};
 use strata_diagnosis::findings::lasting;
 
-use strata_gateway::html::{document, prose, response, when};
+use strata_gateway::html::{Root, document, prose, response, when};
 
 use super::plot::short;
 
@@ -37,27 +37,28 @@ pub(super) async fn script() -> Response {
 }
 
 /// Renders a status page, which refreshes itself.
-fn frame(title: &str, content: Html) -> String {
+fn frame(root: Root, title: &str, content: Html) -> String {
     let search = html! {
-        form action="/find" role="search" {
+        form action="find" role="search" {
             input name="q" type="search" placeholder="key, prefix, region 2, node 1" aria-label="Key, prefix, region or node" required;
             button { "Find" }
         }
     };
     let body = html! {
-        p #stale role="alert" { "This node is not responding; the data shown is out of date." }
+        p.notice #stale role="alert" { "This node is not responding; the data shown is out of date." }
+        p.notice #paused role="status" { "Updates are paused while text is selected." }
         main { (content) }
-        script src="/page.js" {}
+        script src="page.js" {}
     };
-    document(title, "/page.css", search, body)
+    document(root, title, "page.css", search, body)
 }
 
-fn note(code: StatusCode, title: &str, text: &str) -> Response {
+fn note(root: Root, code: StatusCode, title: &str, text: &str) -> Response {
     let content = html! {
         h1.look { (title) }
         p { (prose(text)) }
     };
-    response(code, frame(title, content))
+    response(code, frame(root, title, content))
 }
 
 /// Fills a section for which the scheduler has sent no current data.

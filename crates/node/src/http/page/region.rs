@@ -18,7 +18,7 @@ use tonic::Request;
 use tonic::metadata::MetadataValue;
 
 use super::bounds::describe;
-use super::{frame, ms, note, response};
+use super::{Root, frame, ms, note, response};
 use crate::http::{HttpState, Shared};
 use strata_server::CallSample;
 
@@ -27,10 +27,12 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Waits for the scheduler to find a region and its leader. An error is the page that explains it.
 pub(super) async fn look_up(
+    root: Root,
     response: impl Future<Output = tonic::Result<tonic::Response<GetRegionResponse>>>,
 ) -> Result<(Region, Option<Peer>), Box<Response>> {
     let failed = |reason: &str| {
         note(
+            root,
             StatusCode::SERVICE_UNAVAILABLE,
             "The region lookup failed.",
             reason,
@@ -38,6 +40,7 @@ pub(super) async fn look_up(
     };
     let missing = || {
         note(
+            root,
             StatusCode::NOT_FOUND,
             "Region not found.",
             "The cluster page lists regions and problems.",
@@ -51,8 +54,9 @@ pub(super) async fn look_up(
     Ok((found.region.ok_or_else(missing)?, found.leader))
 }
 
-pub(super) fn invalid_id() -> Response {
+pub(super) fn invalid_id(root: Root) -> Response {
     note(
+        root,
         StatusCode::BAD_REQUEST,
         "Invalid region ID.",
         "Enter a number, such as 2.",
@@ -62,7 +66,7 @@ pub(super) fn invalid_id() -> Response {
 /// Serves `GET /regions/ID`.
 pub(in crate::http) async fn region(Extracted(state): Shared, Path(id): Path<String>) -> Response {
     let Ok(id) = id.parse::<u64>() else {
-        return invalid_id();
+        return invalid_id(Root::Above);
     };
     let here = state.store.region_state(id);
     let (region, leader) = match &here {
@@ -75,7 +79,12 @@ pub(in crate::http) async fn region(Extracted(state): Shared, Path(id): Path<Str
             let mut request = Request::new(request);
             let set = MetadataValue::from_static("1");
             request.metadata_mut().insert(KNOWN_LEADER_ONLY, set);
-            match look_up(state.pd.get_region_by_id(request, state.scheduler_time())).await {
+            match look_up(
+                Root::Above,
+                state.pd.get_region_by_id(request, state.scheduler_time()),
+            )
+            .await
+            {
                 Ok(found) => found,
                 Err(page) => return *page,
             }
@@ -92,7 +101,7 @@ pub(in crate::http) async fn region(Extracted(state): Shared, Path(id): Path<Str
         h2 { "Write latency by stage" }
         (stages(&samples))
     };
-    response(StatusCode::OK, frame(&title, content))
+    response(StatusCode::OK, frame(Root::Above, &title, content))
 }
 
 fn of_region(state: &Arc<HttpState>, region: &Region, leader: Option<&Peer>) -> Html {
@@ -106,7 +115,11 @@ fn of_region(state: &Arc<HttpState>, region: &Region, leader: Option<&Peer>) -> 
             dd {
                 @for peer in &region.peers {
                     @let address = state.cluster.address(peer.store_id).unwrap_or_default();
-                    a href=(format!("{}/regions/{}", state.pd.connections.url(&address), region.id)) { "node " (peer.store_id) } " "
+                    // Only the replica's own node can show it, and a proxy may offer no way there.
+                    div {
+                        a href={ "nodes/" (peer.store_id) } { "node " (peer.store_id) } " at "
+                        a href=(format!("{}/regions/{}", state.pd.connections.url(&address), region.id)) { (address) }
+                    }
                 }
             }
         }

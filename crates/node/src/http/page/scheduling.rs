@@ -23,7 +23,7 @@ pub(super) fn newest(state: &State, now: Duration) -> Option<&SchedulingSummary>
 
 pub(super) fn section(summary: &SchedulingSummary) -> Html {
     let stores =
-        |ids: &[u64]| html! { @for id in ids { a href=(format!("/nodes/{id}")) { (id) } " " } };
+        |ids: &[u64]| html! { @for id in ids { a href=(format!("nodes/{id}")) { (id) } " " } };
     html! {
         @if let Some(topology) = &summary.topology {
             ul { @for line in describe_topology(topology) { li { (line) } } }
@@ -46,7 +46,7 @@ pub(super) fn section(summary: &SchedulingSummary) -> Html {
                 tbody {
                     @for operator in &summary.operators {
                         tr {
-                            td data-name="Region" { a href=(format!("/regions/{}", operator.region_id)) { (operator.region_id) } }
+                            td data-name="Region" { a href=(format!("regions/{}", operator.region_id)) { (operator.region_id) } }
                             td data-name="Reason" { (operator.reason) }
                             td data-name="From" { (stores(&operator.from_stores)) }
                             td data-name="To" { (stores(&operator.to_stores)) }

@@ -6,14 +6,14 @@ use axum::response::{IntoResponse, Redirect, Response};
 use maud::html;
 use serde::Deserialize;
 use strata_access::find_keyspace;
-use strata_gateway::browser_link;
-use strata_keys::text::{from_hex, unescape};
+use strata_gateway::browser_search_link;
+use strata_keys::text::from_hex;
 use strata_keys::{Mode, memcomparable};
 use strata_proto::pdpb::GetRegionRequest;
 use tonic::Request;
 
 use super::region::{invalid_id, look_up};
-use super::{frame, note, response};
+use super::{Root, frame, note, response};
 use crate::http::{HttpState, Shared};
 
 /// Maximum length of a search term. Keys may be up to 8 KiB.
@@ -42,6 +42,7 @@ pub(in crate::http) async fn find(
     let word = search.q.clone().unwrap_or(search.word);
     if word.len() > WORD_BYTES_MAX {
         return note(
+            Root::Here,
             StatusCode::BAD_REQUEST,
             "The key is too long.",
             "The maximum key size is 8 KiB.",
@@ -50,13 +51,19 @@ pub(in crate::http) async fn find(
     if search.q.is_some() {
         return find_anything(&state, &word);
     }
-    let to = |id: u64| Redirect::to(&format!("/regions/{id}")).into_response();
+    let to = |id: u64| Redirect::to(&format!("regions/{id}")).into_response();
     let key = match search.by.as_str() {
-        "region" => return word.trim().parse().map_or_else(|_| invalid_id(), to),
+        "region" => {
+            return word
+                .trim()
+                .parse()
+                .map_or_else(|_| invalid_id(Root::Here), to);
+        }
         "hex" => match from_hex(&word) {
             Some(key) => key,
             None => {
                 return note(
+                    Root::Here,
                     StatusCode::BAD_REQUEST,
                     "Invalid hexadecimal key.",
                     "Enter two digits for each byte.",
@@ -77,6 +84,7 @@ pub(in crate::http) async fn find(
             Some(keyspace) => memcomparable::encode(&mode.key(keyspace.id, &key)),
             None => {
                 return note(
+                    Root::Here,
                     StatusCode::NOT_FOUND,
                     "Keyspace not found.",
                     "See `strata keyspace list`.",
@@ -94,7 +102,7 @@ pub(in crate::http) async fn find(
     let lookup = state
         .pd
         .get_region(Request::new(request), state.scheduler_time());
-    match look_up(lookup).await {
+    match look_up(Root::Here, lookup).await {
         Ok((region, _)) => to(region.id),
         Err(page) => *page,
     }
@@ -107,10 +115,10 @@ fn find_anything(state: &HttpState, text: &str) -> Response {
     let (known, _) = state.overview.state();
     let at_address = known.nodes.iter().find(|(_, node)| node.address == text);
     if let Some(id) = id_after("node ").or(at_address.map(|(id, _)| *id)) {
-        return Redirect::to(&format!("/nodes/{id}")).into_response();
+        return Redirect::to(&format!("nodes/{id}")).into_response();
     }
     if let Some(id) = id_after("region ") {
-        return Redirect::to(&format!("/regions/{id}")).into_response();
+        return Redirect::to(&format!("regions/{id}")).into_response();
     }
     let has_browser = state
         .cluster
@@ -119,17 +127,13 @@ fn find_anything(state: &HttpState, text: &str) -> Response {
         .is_some_and(|switch| switch.enabled);
     // A proxy may block the key browser. An empty search therefore always leads to the form below.
     if has_browser && !text.is_empty() {
-        // The user may have copied the search text from a page, which shows keys with the escapes
-        // `\xNN` for a byte and `\\` for a backslash. Decode those escapes. If the text has an
-        // invalid one, search for the text exactly as it was typed.
-        let prefix = unescape(text.as_bytes(), b"").unwrap_or(text.into());
-        return Redirect::to(&browser_link(&[("prefix", &prefix)])).into_response();
+        return Redirect::to(&browser_search_link(text)).into_response();
     }
     let title = "Find a key's region";
     let content = html! {
         h1 { (title) }
         @if !has_browser { p { "To see values too, run " code { "strata cluster set http-api on" } "." } }
-        form action="/find" {
+        form action="find" {
             select name="by" aria-label="Search by" {
                 option value="key" { "key" }
                 option value="hex" { "key in hex" }
@@ -143,5 +147,5 @@ fn find_anything(state: &HttpState, text: &str) -> Response {
             button { "Find its region" }
         }
     };
-    response(StatusCode::OK, frame(title, content))
+    response(StatusCode::OK, frame(Root::Here, title, content))
 }

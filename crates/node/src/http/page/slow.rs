@@ -59,7 +59,7 @@ fn row(store_id: u64, request: &SlowRequest, names: &KeyNames) -> Html {
         tr {
             td data-name="Time" { (when(request.at_ms)) }
             td data-name="Took" { (request.duration_us / 1000) " ms" }
-            td data-name="Node" { a href=(format!("/nodes/{store_id}")) { (store_id) } }
+            td data-name="Node" { a href=(format!("nodes/{store_id}")) { (store_id) } }
             td.key data-name="Call" { (request.call) ", " (request.outcome) }
             td.key data-name="Key" {
                 (key)

@@ -56,7 +56,7 @@ pub(super) fn section(state: &State, now: Duration) -> Option<Html> {
                 tbody {
                     @for (id, figures) in &nodes {
                         tr {
-                            td data-name="Node" { a href=(format!("/nodes/{id}")) { (id) } }
+                            td data-name="Node" { a href=(format!("nodes/{id}")) { (id) } }
                             @for (name, show) in COLUMNS { td data-name=(name) { (show(figures)) } }
                         }
                     }
@@ -81,7 +81,7 @@ fn garbage_collection(gc: &GcSummary) -> Html {
             }
             @if let Some(round) = &gc.open_round {
                 " A round has been running for " (lasting(round.age_ms)) " and is at "
-                a href=(format!("/regions/{}", round.region_id)) { "region " (round.region_id) } "."
+                a href=(format!("regions/{}", round.region_id)) { "region " (round.region_id) } "."
             }
             @if !gc.held_by.is_empty() { " It is held back by " (gc.held_by) "." }
         }

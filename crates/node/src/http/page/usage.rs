@@ -129,7 +129,7 @@ pub(super) fn regions(usage: &UsageReport, names: &KeyNames) -> Html {
                         @let figures = region.figures.unwrap_or_default();
                         @let rank = starts.partition_point(|start| **start < region.start_key);
                         tr {
-                            td.text data-name="Region" data-value=(id) { a href=(format!("/regions/{id}")) { (id) } }
+                            td.text data-name="Region" data-value=(id) { a href=(format!("regions/{id}")) { (id) } }
                             td.key data-name="Keys" data-value=(rank) { (describe(&region.start_key, &region.end_key, names)) }
                             td.text data-name="Leader" data-value=(leader) {
                                 @if leader == 0 { "unknown" } @else { "node " (leader) }
