@@ -99,6 +99,12 @@ def test_deletion_among_other_writes_is_found_and_undone(api: Client) -> None:
     jobs = history.follow("Go to that commit").follow("only ")
     equal(jobs.follow("View before").entries(), list("01234"))
     assert " --endpoints=127.0.0.1:" in jobs.texts("pre")[0], jobs.text
+    # A proxy may send any host, so the command has the node's own address instead.
+    proxied = api.expect(200, "GET", f"history/{keys[0]}", None, {"Host": "localhost"}).body["items"][0]
+    equal(
+        proxied["undo"],
+        f"strata undo --keyspace=DEFAULT --key={keys[0]} --endpoints={api.urls[0].split('/')[2]} --to {proxied['before']}",
+    )
     api.strata(shlex.join(shlex.split(jobs.texts("pre")[0])[1:]) + " --yes")
     equal(browse(api, prefix=f"{api.prefix}jobs/").entries(), list("01234"))
     equal(api.get(f"txn/{api.prefix}other"), b"24")

@@ -25,10 +25,10 @@ async fn read_page(call: &Call<'_>) -> Result<History> {
     within(HISTORY_TIME, advice, read(call, COMMITS_MAX)).await
 }
 
-pub(super) async fn of_key(call: &Call<'_>, place: &Place, host: &str) -> Result<Html> {
+pub(super) async fn of_key(call: &Call<'_>, place: &Place) -> Result<Html> {
     let history = read_page(call).await?;
     let comparer = Comparer::new();
-    Ok(list(host, &history, place, |index, commit| {
+    Ok(list(&history, place, |index, commit| {
         let older = (history.items.get(index + 1)).and_then(|older| older.value.as_ref());
         let version = commit.entry.version.0.to_string();
         html! {
@@ -47,7 +47,7 @@ pub(super) async fn of_key(call: &Call<'_>, place: &Place, host: &str) -> Result
     }))
 }
 
-pub(super) async fn of_prefix(call: &Call<'_>, place: &Place, host: &str) -> Result<Html> {
+pub(super) async fn of_prefix(call: &Call<'_>, place: &Place) -> Result<Html> {
     let prefix = place.prefix.0.as_slice();
     let history = read_page(call).await?;
     let changes = |_, commit: &Commit| {
@@ -70,18 +70,13 @@ pub(super) async fn of_prefix(call: &Call<'_>, place: &Place, host: &str) -> Res
                 a href=(place.link_at(&commit.version.0.to_string(), true)) { "Go to that commit" }
             }
         }
-        (list(host, &history, place, changes))
+        (list(&history, place, changes))
     })
 }
 
 /// Renders one page of the history of a key or a prefix. The callback `changes` gets each commit
 /// and its index on the page, and renders what that commit has changed.
-fn list(
-    host: &str,
-    history: &History,
-    place: &Place,
-    changes: impl Fn(usize, &Commit) -> Html,
-) -> Html {
+fn list(history: &History, place: &Place, changes: impl Fn(usize, &Commit) -> Html) -> Html {
     let older = history.items.last().and_then(|commit| commit.entry.before);
     html! {
         @if history.items.is_empty() { p.quiet { "No transactional key has changed here since " (history.begins.date) "." } }
@@ -96,12 +91,11 @@ fn list(
                             summary { "Undo" }
                             "This command also undoes all later changes of "
                             @match place.path() {
-                                [] if place.keyspace.is_empty() => "all keys, in every keyspace too. To spare the others, open a folder's history.",
                                 [] => "all keys. To spare the others, open a folder's history.",
+                                _ if !place.key.0.is_empty() => "this key.",
                                 path => { "all keys that start with " code { (printable(path)) } "." },
                             }
-                            // Without this flag, the command would go to a cluster on the user's own machine.
-                            pre.command { (undo.0) " --endpoints=" (shlex::try_quote(host).unwrap_or_default()) }
+                            pre.command { (undo.0) }
                         }
                     }
                 }

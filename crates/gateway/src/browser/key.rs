@@ -46,7 +46,7 @@ async fn read_raw(call: &Call<'_>, place: &Place) -> Result<Shown> {
     Ok(shown)
 }
 
-pub(super) async fn show(call: &Call<'_>, place: &Place, host: &str) -> Result<Html> {
+pub(super) async fn show(call: &Call<'_>, place: &Place) -> Result<Html> {
     let is_raw = place.kind == "raw";
     let (route, found) = match is_raw {
         true => ("kv/", read_raw(call, place).await),
@@ -93,7 +93,7 @@ pub(super) async fn show(call: &Call<'_>, place: &Place, host: &str) -> Result<H
         true => lock::find_holder(call).await.ok().flatten(),
         false => None,
     };
-    let versions = history::of_key(call, place, host).await;
+    let versions = history::of_key(call, place).await;
     Ok(html! {
         (Html::from_already_escaped(facts))
         @if let Some(holder) = holder {

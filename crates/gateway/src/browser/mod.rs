@@ -96,16 +96,13 @@ async fn content(
         headers: HeaderMap::new(),
         body: Bytes::new(),
     };
-    let host = guards::authority(head)
-        .map(|host| host.to_string())
-        .unwrap_or_default();
     let read = async {
         let content = if !call.key.is_empty() && !place.since.is_empty() {
             key::compare(&mut call, place).await
         } else if !call.key.is_empty() {
-            key::show(&call, place, &host).await
+            key::show(&call, place).await
         } else if place.history {
-            history::of_prefix(&call, place, &host).await
+            history::of_prefix(&call, place).await
         } else {
             folder::list(&call, place).await
         };
