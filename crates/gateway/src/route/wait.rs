@@ -9,6 +9,7 @@ use strata_client::txn::Version;
 use tokio::time::Instant;
 
 use super::{Call, parse_etag, with_etag};
+use crate::json::Integer;
 use crate::problem::Result;
 use crate::query::{Query, invalid};
 use crate::{Response, guards};
@@ -32,7 +33,7 @@ impl Wait {
     /// caller's loop has no version yet, and is of that kind.
     pub(super) fn parse(query: &Query) -> Result<Option<Self>> {
         let seconds = query.get("wait", "a number of seconds")?;
-        let deadline = deadline(seconds.unwrap_or(WAIT_SECONDS_DEFAULT))?;
+        let deadline = deadline(seconds.map_or(WAIT_SECONDS_DEFAULT, |Integer(seconds)| seconds))?;
         let text: String = query.get("after", "a version")?.unwrap_or_default();
         if text.is_empty() {
             return Ok(None);
