@@ -83,6 +83,7 @@ impl Backend {
             max_key_bytes: self.config.store.max_key_size.bytes(),
             metrics: metrics.clone(),
             control: control.clone(),
+            connections: connections.clone(),
             txn: self.txn.clone(),
             memory: memory.clone(),
             responses: ResponseMemory::new(

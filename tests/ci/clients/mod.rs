@@ -2,4 +2,5 @@
 
 mod go;
 mod raw_calls;
+mod stale_scans;
 mod tikv_client_raw;

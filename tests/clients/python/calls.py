@@ -125,7 +125,7 @@ def tikv_client(nodes):
 
     pairs = many_pairs()
     patiently(client.batch_put, pairs)
-    # Its scan does not retry in a region that was split. The test stops splitting here, and the
+    # Its scan fails in a region that was merged. The test stops merging here, and the
     # batch get refreshes the client's regions.
     print("written", flush=True)
     sys.stdin.readline()

@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use strata_tests::steps::clients::txn_cluster;
 use strata_tests::steps::clients::{frozen_node, transfer, txn_program, txn_steps};
-use strata_tests::{ClientProgram, Cluster, ClusterOptions, Splits, client_dir, has_tools};
+use strata_tests::{
+    ClientProgram, Cluster, ClusterOptions, Splits, client_dir, eventually, has_tools,
+};
 use txn_steps::{LEFTOVERS_MAX, Steps};
 
 const REGIONS: u64 = 50;
@@ -81,6 +83,42 @@ async fn python_raw_calls_and_example_return_correct_results() {
     calls.write_line("read");
     calls.wait_for_line("all calls are right").await;
     calls.succeeded().await;
+}
+
+#[tokio::test]
+async fn python_scan_is_whole_after_a_split_and_a_change_of_leader() {
+    const PROGRAM: &str = "
+import os, sys, tikv_client
+client = tikv_client.RawClient.connect(sys.argv[1:])
+pairs = {b'key-%03d' % number: b'v' for number in range(100)}
+client.batch_put(pairs)
+print('written', flush=True)
+sys.stdin.readline()
+assert client.scan(b'key-', b'key.', 1000) == list(pairs.items())
+assert client.scan_keys(b'key-', b'key.', 60) == list(pairs)[:60]
+print('whole', flush=True)
+os._exit(0)
+";
+    let _lock = ClientProgram::lock("python");
+    let Some(python) = python().await else {
+        return;
+    };
+    let cluster = Cluster::start_stable().await;
+    let client = cluster.client().await;
+    let mut command = Command::new(python);
+    command.args(["-c", PROGRAM]).args(cluster.endpoints());
+    let mut program = ClientProgram::start("python-scan", command);
+    program.wait_for_line("written").await;
+    let (admin, keys) = (client.admin(), ["key-030".into(), "key-070".into()]);
+    let id = cluster.region_of(&client, b"key-").await.region.id;
+    eventually("a split", || admin.split_region(id, &keys)).await;
+    for (store, key) in (1..).zip(["key-000", "key-030", "key-070"]) {
+        let id = cluster.region_of(&client, key.as_bytes()).await.region.id;
+        eventually("a transfer", || admin.transfer_leader(id, store)).await;
+    }
+    program.write_line("scan");
+    program.wait_for_line("whole").await;
+    program.succeeded().await;
 }
 
 /// Of the two clients, only `tikv-python` supports TLS.

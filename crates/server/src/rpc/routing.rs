@@ -18,7 +18,7 @@ use axum::body::Body as RouterBody;
 use bytes::Bytes;
 use futures::future::{BoxFuture, FutureExt};
 use http_body_util::Either as EitherBody;
-use strata_proto::rpc::{Cost, Rpc};
+use strata_proto::rpc::{Cost, Method, Rpc, tikv};
 use strata_proto::stratapb::Role;
 use tokio::runtime::Handle;
 use tonic::Status;
@@ -47,6 +47,20 @@ const NO_SLOT: &str =
 /// for the response.
 static ENCODING: http::HeaderName = http::HeaderName::from_static("grpc-encoding");
 static ACCEPT_ENCODING: http::HeaderName = http::HeaderName::from_static("grpc-accept-encoding");
+
+/// Marks a raw scan of Python's `tikv-client`, which takes a region error for an empty region.
+#[derive(Clone, Copy)]
+pub(crate) struct IgnoresRegionErrors;
+
+impl IgnoresRegionErrors {
+    /// Version 0.4 of the Rust client, which handles region errors, has the same user agent. But it
+    /// accepts compressed responses.
+    fn applies(headers: &http::HeaderMap) -> bool {
+        let agent = headers.get(http::header::USER_AGENT);
+        agent.is_some_and(|agent| agent.as_bytes().starts_with(b"tonic/0.10."))
+            && !headers.contains_key(&ACCEPT_ENCODING)
+    }
+}
 
 /// The threads for expensive requests.
 pub(crate) struct Pools {
@@ -133,6 +147,9 @@ where
         };
         if let Some(refusal) = self.claim_slot(rpc.cost) {
             return ready(Status::unavailable(refusal).into_http());
+        }
+        if rpc.path == tikv::RawScan::RPC.path && IgnoresRegionErrors::applies(request.headers()) {
+            request.extensions_mut().insert(IgnoresRegionErrors);
         }
         let headers = request.headers_mut();
         let is_compressed = headers

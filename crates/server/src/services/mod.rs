@@ -2,6 +2,5 @@
 
 pub(crate) mod clerk;
 pub(crate) mod health;
-mod keyspaces;
 pub(crate) mod stores;
 pub(crate) mod tools;

@@ -23,7 +23,6 @@ use tonic::codegen::BoxStream;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
-use super::keyspaces::Leaders;
 use crate::add_handlers;
 use crate::connections::Connections;
 use crate::host::Watchers;
@@ -36,6 +35,7 @@ use crate::security::actions::{
     describe_cluster_change, describe_keyspace_change, describe_restore,
 };
 use crate::tikv::TikvService;
+use crate::tikv::leaders::Leaders;
 
 /// Number of report batches buffered for a slow watcher.
 const BATCHES_IN_STREAM: usize = 4;
@@ -64,7 +64,6 @@ impl ToolService {
     ) -> Result<ChangeKeyspaceResponse, CallError> {
         let leaders = Leaders {
             tikv: &self.tikv,
-            connections: &self.connections,
             caller,
         };
         let name = leaders.caller.name();

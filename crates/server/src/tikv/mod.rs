@@ -12,6 +12,8 @@ pub(crate) mod batch;
 mod bulk;
 pub(crate) mod convert;
 mod feed;
+mod forwarded_scan;
+pub(crate) mod leaders;
 pub(crate) mod quota;
 pub(crate) mod raw_calls;
 pub(crate) mod refusal;
@@ -35,6 +37,7 @@ use tonic::{Request, Response, Status};
 
 use crate::add_handlers;
 use crate::config::ServerConfig;
+use crate::connections::Connections;
 use crate::metrics::ServerMetrics;
 use crate::rpc::handlers::{Handlers, RpcResult};
 use crate::rpc::offload::Offload;
@@ -58,6 +61,7 @@ pub(crate) struct TikvService {
     pub(crate) max_key_bytes: usize,
     pub(crate) metrics: Arc<ServerMetrics>,
     pub(crate) control: Arc<Control>,
+    pub(crate) connections: Arc<Connections>,
     pub(crate) txn: Arc<TxnService>,
     /// Memory for requests.
     pub(crate) memory: Arc<RequestMemory>,
@@ -208,7 +212,7 @@ impl TikvService {
             rpc::tikv::RawDelete => unary,
             rpc::tikv::RawBatchDelete => unary,
             rpc::tikv::RawDeleteRange => unary,
-            rpc::tikv::RawScan => unary,
+            rpc::tikv::RawScan => raw_scan,
             rpc::tikv::RawBatchScan => unary,
             rpc::tikv::RawCompareAndSwap => unary,
             rpc::tikv::RawChecksum => unary,

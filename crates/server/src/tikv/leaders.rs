@@ -1,5 +1,4 @@
-//! Some keyspace changes require data commands. This module sends those commands to the leaders of
-//! the affected regions.
+//! Sends data commands to the leaders of regions, for a change of a keyspace or a forwarded scan.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,16 +9,16 @@ use strata_proto::tikvpb::tikv_client::TikvClient;
 use strata_txn::{Request as Command, Response as Output};
 use tonic::Request;
 
-use crate::connections::{Connections, root_cause};
+use super::TikvService;
+use crate::connections::root_cause;
 use crate::rpc::deadline::request_time;
 use crate::security::Caller;
-use crate::tikv::TikvService;
 
-/// Sends commands to region leaders on behalf of the administrator who requested the change.
-pub(super) struct Leaders<'a> {
-    pub(super) tikv: &'a TikvService,
-    pub(super) connections: &'a Connections,
-    pub(super) caller: Arc<Caller>,
+/// Sends commands on behalf of a caller. Other stores see this node as their sender, so the caller must
+/// not be limited by grants.
+pub(crate) struct Leaders<'a> {
+    pub(crate) tikv: &'a TikvService,
+    pub(crate) caller: Arc<Caller>,
 }
 
 impl RegionLeaders for Leaders<'_> {
@@ -34,9 +33,9 @@ impl RegionLeaders for Leaders<'_> {
             // reach its own advertised address.
             let channel = match store_id == self.tikv.store_id {
                 true => None,
-                false => {
-                    Some((self.connections.channel(store_id)).ok_or("its address is unknown")?)
-                }
+                false => Some(
+                    (self.tikv.connections.channel(store_id)).ok_or("its address is unknown")?,
+                ),
             };
             let mut request = Request::new(());
             request.set_timeout(timeout);
@@ -68,7 +67,7 @@ impl RegionLeaders for Leaders<'_> {
                 (Command::DeleteRange(range), Some(mut client)) => {
                     output!(DeleteRange, client.kv_delete_range(request.map(|()| range)))
                 }
-                (other, _) => unreachable!("a change of a keyspace does not send {other:?}"),
+                (other, _) => unreachable!("no caller sends {other:?}"),
             };
             Ok(response.map_err(|status| root_cause(&status))?.into_inner())
         })
