@@ -33,7 +33,7 @@ impl Permissions {
             ReadCommand::Get { space, key } | ReadCommand::Ttl { space, key } => {
                 self.raw_keys(*space).read([&*key])
             }
-            ReadCommand::BatchGet { space, keys, .. } => self.raw_keys(*space).read(&*keys),
+            ReadCommand::BatchGet { space, keys } => self.raw_keys(*space).read(&*keys),
             ReadCommand::Scan {
                 space,
                 start,

@@ -14,6 +14,7 @@ use crate::budget::RetryBudget;
 use crate::scheduler::timed;
 use crate::{Error, RawClient, Result, Route};
 use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt, stream};
 use std::cmp::Ordering::{Greater, Less};
 use std::sync::Arc;
 use strata_keys::{is_before, prefix_end};
@@ -26,6 +27,8 @@ const PAGE_ROWS_FIRST: usize = 64;
 const PAGE_ROWS_ESTIMATED_MAX: usize = 1024;
 /// Maximum number of rows in a page.
 const PAGE_ROWS_MAX: usize = 4096;
+/// Maximum number of concurrent reads of TTLs.
+const TTL_READS_MAX: usize = 64;
 /// Target size of a page, in bytes.
 const PAGE_BYTES: usize = 1 << 20;
 /// Maximum size in bytes of a page that has more than one row. Without this limit, a page could
@@ -127,6 +130,43 @@ impl RawClient {
         scan: Scan,
         mut visit: impl FnMut(Bytes, Bytes) + Send,
     ) -> Result<()> {
+        self.scan_rows(scan, false, |key, value, _| visit(key, value))
+            .await
+    }
+
+    /// Like [`Self::scan`], but returns each pair with the seconds that it has left, or 0 if it never
+    /// expires. Unlike a later [`Self::ttl`], that TTL belongs to the same write as the value.
+    ///
+    /// A node of 0.8.0 returns no TTLs, so they take a second read. A key that is gone by then gets a TTL
+    /// of one second, because omitting it would make a full page look like the last one.
+    ///
+    /// # Errors
+    /// Same as [`Self::scan`].
+    pub async fn scan_with_ttls(&self, scan: Scan) -> Result<Vec<(Bytes, Bytes, u64)>> {
+        let mut found = Vec::new();
+        self.scan_rows(scan, true, |key, value, ttl| found.push((key, value, ttl)))
+            .await?;
+        let complete = |(key, value, ttl): (Bytes, Bytes, Option<u64>)| async move {
+            let ttl = match ttl {
+                Some(ttl) => ttl,
+                None => self.ttl(&key).await?.unwrap_or(1),
+            };
+            Ok((key, value, ttl))
+        };
+        stream::iter(found)
+            .map(complete)
+            .buffered(TTL_READS_MAX)
+            .try_collect()
+            .await
+    }
+
+    /// Passes each pair to `visit`, with its TTL if the store has returned that.
+    async fn scan_rows(
+        &self,
+        scan: Scan,
+        strata_need_ttl: bool,
+        mut visit: impl FnMut(Bytes, Bytes, Option<u64>) + Send,
+    ) -> Result<()> {
         check_range(&scan.start, &scan.end)?;
         let mut left = scan.limit.unwrap_or(usize::MAX);
         let (mut start, mut end) = (scan.start, scan.end);
@@ -148,6 +188,7 @@ impl RawClient {
                 let request = page_request(self.keys.range(&low, &high), limit, scan.reverse);
                 let request = kvrpcpb::RawScanRequest {
                     key_only: scan.keys_only,
+                    strata_need_ttl,
                     ..request
                 };
                 match self.page(&route, request, &mut budget).await {
@@ -170,13 +211,14 @@ impl RawClient {
             // Let the row limit grow again. An oversized page may have lowered the limit, but the
             // remaining rows may be smaller.
             rows_max = (2 * rows_max).min(PAGE_ROWS_MAX);
+            let (page, mut ttls) = (page.kvs, page.strata_ttls.into_iter());
             let full = page.len() >= limit;
             let edge = page.last().map(|pair| self.keys.user_key(pair.key.clone()));
             for pair in page {
                 rows += 1;
                 left -= 1;
                 bytes += pair.key.len() + pair.value.len();
-                visit(self.keys.user_key(pair.key), pair.value);
+                visit(self.keys.user_key(pair.key), pair.value, ttls.next());
             }
             if let Some(row_bytes) = bytes.checked_div(rows) {
                 self.core.remember_row_bytes(scan.keys_only, row_bytes);
@@ -202,7 +244,7 @@ impl RawClient {
         route: &Arc<Route>,
         request: kvrpcpb::RawScanRequest,
         budget: &mut RetryBudget,
-    ) -> Result<Option<Vec<kvrpcpb::KvPair>>> {
+    ) -> Result<Option<kvrpcpb::RawScanResponse>> {
         let limit = request.limit as usize;
         let reverse = request.reverse;
         let (start, end) = (request.start_key.clone(), request.end_key.clone());
@@ -224,7 +266,7 @@ impl RawClient {
         };
         let in_range = |key: &Bytes| *key >= low && (high.is_empty() || *key < high);
         check_page(&response.kvs, limit, reverse, in_range).map_err(Error::Malformed)?;
-        Ok(Some(response.kvs))
+        Ok(Some(response))
     }
 
     /// Deletes all keys with start ≤ key < end, one region at a time. An empty `end` means no upper

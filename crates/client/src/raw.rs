@@ -11,8 +11,8 @@ use crate::raw_keys::RawKeys;
 use crate::scheduler::timed;
 use crate::{Admin, Error, Keyspace, Options, Result, Scheduler};
 use bytes::Bytes;
-use futures::stream::{self, FuturesUnordered, StreamExt, TryStreamExt};
-use futures::{FutureExt, future};
+use futures::FutureExt;
+use futures::stream::{FuturesUnordered, StreamExt};
 use std::collections::{BTreeMap, VecDeque};
 use std::future::Future;
 use std::sync::Arc;
@@ -267,42 +267,12 @@ impl RawClient {
     /// # Errors
     /// Same as [`Self::get`], except that a key that is too long is treated as missing.
     pub async fn batch_get(&self, keys: Vec<Bytes>) -> Result<Vec<(Bytes, Bytes)>> {
-        let found = self.read_keys(keys, false).await?;
-        Ok(found.map(|(key, value, _)| (key, value)).collect())
-    }
-
-    /// Like [`Self::batch_get`], but returns each pair with the seconds that it has left, or 0 if it
-    /// never expires. Unlike a later [`Self::ttl`], that TTL belongs to the same write as the value.
-    ///
-    /// # Errors
-    /// Same as [`Self::batch_get`].
-    pub async fn batch_get_with_ttl(&self, keys: Vec<Bytes>) -> Result<Vec<(Bytes, Bytes, u64)>> {
-        let complete = |(key, value, ttl): (Bytes, Bytes, Option<u64>)| async move {
-            // A node of 0.8.0 returns no TTLs, so an upgrade needs a second read.
-            let ttl = match ttl {
-                None => self.ttl(&key).await?,
-                known => known,
-            };
-            Ok(ttl.map(|ttl| (key, value, ttl)))
-        };
-        let rows = stream::iter(self.read_keys(keys, true).await?).map(complete);
-        let rows = rows.buffered(PARTS_IN_FLIGHT).try_filter_map(future::ok);
-        rows.try_collect().await
-    }
-
-    /// Returns each of `keys` that exists, with its value, and its TTL if the store has returned that.
-    async fn read_keys(
-        &self,
-        keys: Vec<Bytes>,
-        strata_need_ttl: bool,
-    ) -> Result<impl Iterator<Item = (Bytes, Bytes, Option<u64>)> + use<>> {
         let space = self.keys;
         let send: SendPart<Bytes, kvrpcpb::RawBatchGetResponse> =
             Arc::new(move |call: Call, keys: Vec<Bytes>| {
                 let request = kvrpcpb::RawBatchGetRequest {
                     context: Some(call.context),
                     keys: keys.into_iter().map(|key| space.prefixed(key)).collect(),
-                    strata_need_ttl,
                     ..Default::default()
                 };
                 call.environment
@@ -311,17 +281,15 @@ impl RawClient {
         let responses = self
             .on_batch(keys.clone(), |key| (key, key.len()), Kind::Read, send)
             .await?;
-        let mut found = BTreeMap::new();
-        for response in responses {
-            let mut ttls = response.strata_ttls.into_iter();
-            for pair in response.pairs {
-                found.insert(space.user_key(pair.key), (pair.value, ttls.next()));
-            }
-        }
-        Ok(keys.into_iter().filter_map(move |key| {
-            let (value, ttl) = found.get(&key)?.clone();
-            Some((key, value, ttl))
-        }))
+        let found: BTreeMap<Bytes, Bytes> = responses
+            .into_iter()
+            .flat_map(|response| response.pairs)
+            .map(|pair| (space.user_key(pair.key), pair.value))
+            .collect();
+        Ok(keys
+            .into_iter()
+            .filter_map(|key| found.get(&key).cloned().map(|value| (key, value)))
+            .collect())
     }
 
     /// Writes several pairs that expire after `ttl` seconds, or never if `ttl` is 0.

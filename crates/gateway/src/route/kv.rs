@@ -8,7 +8,7 @@ use strata_client::clerk::Clerk;
 use tokio::sync::Notify;
 
 use super::page::Page;
-use super::{Call, JSON, Visit, absent, content, no_content};
+use super::{Call, JSON, Visit, absent, content, no_content, only};
 use crate::Response;
 use crate::clients::hints::Kind;
 use crate::json::{self, Data, Integer};
@@ -30,15 +30,13 @@ pub(super) async fn get(call: &Call<'_>) -> Result<Response> {
 /// Returns the key's value, and the seconds until that expires, or 0 if it never does.
 pub(crate) async fn value_with_ttl(call: &Call<'_>) -> Result<(Bytes, u64)> {
     let client = call.clients().await?.raw;
-    let read = client.batch_get_with_ttl(vec![call.key.clone()]);
-    let (_, value, seconds) = call
-        .gateway
-        .gets
-        .run(read)
-        .await??
-        .pop()
-        .ok_or_else(absent)?;
-    Ok((value, seconds))
+    let read = client.scan_with_ttls(only(&call.key));
+    if let Some((_, value, seconds)) = call.gateway.gets.run(read).await??.pop() {
+        return Ok((value, seconds));
+    }
+    // A scan omits a key that is too long or outside the user's grants, whereas this call is refused.
+    client.ttl(&call.key).await?;
+    Err(absent())
 }
 
 /// Returns a hint for a 404 if the key exists as the other kind: as a transactional key instead of

@@ -67,7 +67,7 @@ fn check_read(options: &StoreOptions, command: &ReadCommand) -> Result<(), Inval
         ReadCommand::Get { space, key } | ReadCommand::Ttl { space, key } => {
             check_key(options, *space, key)
         }
-        ReadCommand::BatchGet { space, keys, .. } => keys
+        ReadCommand::BatchGet { space, keys } => keys
             .iter()
             .try_for_each(|key| check_key(options, *space, key)),
         ReadCommand::Scan {

@@ -148,7 +148,7 @@ fn read_keys(command: &ReadCommand) -> usize {
 fn read_key(command: &ReadCommand, position: usize) -> Option<(RawSpace, &Bytes)> {
     match command {
         ReadCommand::Get { space, key } | ReadCommand::Ttl { space, key } => Some((*space, key)),
-        ReadCommand::BatchGet { space, keys, .. } => Some((*space, keys.get(position)?)),
+        ReadCommand::BatchGet { space, keys } => Some((*space, keys.get(position)?)),
         ReadCommand::Scan { space, start, .. } => Some((*space, start)),
         ReadCommand::BatchScan { space, ranges, .. } => Some((*space, &ranges.get(position)?.0)),
         ReadCommand::Checksum { .. } | ReadCommand::Dump { .. } => None,
@@ -233,6 +233,7 @@ mod tests {
             key_only: false,
             reverse: true,
             bytes_max: None,
+            with_ttls: false,
             within: None,
         });
         for _ in 0..SAMPLED_EVERY * 10 {

@@ -124,7 +124,7 @@ fn check_keys(body: &RequestBody, region: &Region) -> Result<(), Error> {
         RequestBody::Read(ReadCommand::Get { space, key } | ReadCommand::Ttl { space, key }) => {
             check_in_region(region, *space, key)
         }
-        RequestBody::Read(ReadCommand::BatchGet { space, keys, .. }) => keys
+        RequestBody::Read(ReadCommand::BatchGet { space, keys }) => keys
             .iter()
             .try_for_each(|key| check_in_region(region, *space, key)),
         RequestBody::Read(ReadCommand::Scan {

@@ -195,8 +195,6 @@ pub enum ReadCommand {
         space: RawSpace,
         /// The keys as the client sent them.
         keys: Vec<Bytes>,
-        /// Whether the response is [`RegionResponse::PairsWithTtls`] instead.
-        with_ttls: bool,
     },
     /// Reads the pairs in a range, in order. Response: [`RegionResponse::Pairs`].
     Scan {
@@ -212,6 +210,8 @@ pub enum ReadCommand {
         limit: u32,
         /// Lowers the store's limit on the size of the response.
         bytes_max: Option<std::num::NonZeroU32>,
+        /// Whether the response is [`RegionResponse::PairsWithTtls`] instead.
+        with_ttls: bool,
         /// Whether to return only the keys, with empty values.
         key_only: bool,
         /// Whether to scan in descending order.

@@ -19,9 +19,7 @@ use bytes::Bytes;
 use crc::{CRC_64_XZ, Crc, Digest};
 use strata_proto::metapb::Region;
 use strata_proto::stratapb::{RaftApplyState, RawSpace};
-use strata_storage::{
-    Cf, Direction, Engine, ReadView, RecordKind, Visitor, keys, raw_value, record,
-};
+use strata_storage::{Cf, Direction, Engine, ReadView, RecordKind, keys, raw_value, record};
 
 use crate::fatal::ReadError;
 use crate::request::changes::RegionSnapshot;
@@ -178,14 +176,7 @@ impl<V: ReadView> Reader<'_, V> {
                 let page = dump(self.view, self.region, *space, (start, end))?;
                 return Ok(Some(RegionResponse::Page(page)));
             }
-            ReadCommand::BatchGet {
-                space,
-                keys,
-                with_ttls,
-            } => {
-                pairs.ttls = with_ttls.then(Vec::new);
-                self.batch_get(*space, keys, &mut pairs)?;
-            }
+            ReadCommand::BatchGet { space, keys } => self.batch_get(*space, keys, &mut pairs)?,
             ReadCommand::Scan {
                 space,
                 start,
@@ -194,8 +185,10 @@ impl<V: ReadView> Reader<'_, V> {
                 key_only,
                 reverse,
                 within,
+                with_ttls,
                 ..
             } => {
+                pairs.ttls = with_ttls.then(Vec::new);
                 let scan = RawScan {
                     space: *space,
                     limit: *limit,
@@ -236,14 +229,10 @@ impl<V: ReadView> Reader<'_, V> {
         pairs: &mut Pairs,
     ) -> Result<(), ReadError> {
         for key in keys {
-            let Some((value, ttl)) = self.get(space, key)? else {
-                continue;
-            };
-            if pairs.push(key.clone(), value, self.bytes_max).is_break() {
+            if let Some((value, _)) = self.get(space, key)?
+                && pairs.push(key.clone(), value, self.bytes_max).is_break()
+            {
                 break;
-            }
-            if let Some(ttls) = &mut pairs.ttls {
-                ttls.push(ttl);
             }
         }
         Ok(())
@@ -301,7 +290,10 @@ impl<V: ReadView> Reader<'_, V> {
         if *left == 0 || pairs.overflowed {
             return Ok(());
         }
-        self.visit(scan.space, &lower, &upper, direction, &mut |key, value| {
+        self.visit(scan.space, &lower, &upper, direction, |key, value, ttl| {
+            if let Some(ttls) = &mut pairs.ttls {
+                ttls.push(ttl);
+            }
             let key = pairs.copies.copy(key);
             let value = if scan.key_only {
                 Bytes::new()
@@ -333,7 +325,7 @@ impl<V: ReadView> Reader<'_, V> {
                 &lower,
                 &upper,
                 Direction::Forward,
-                &mut |key, value| {
+                |key, value, _| {
                     let mut digest: Digest<'_, u64> = CRC64.digest();
                     digest.update(key);
                     digest.update(value);
@@ -359,7 +351,7 @@ impl<V: ReadView> Reader<'_, V> {
         lower: &[u8],
         upper: &[u8],
         direction: Direction,
-        visit: Visitor<'_>,
+        mut visit: impl FnMut(&[u8], &[u8], u64) -> ControlFlow<()>,
     ) -> Result<(), ReadError> {
         let cf = keys::raw_cf(space);
         let mut cause = None;
@@ -372,7 +364,9 @@ impl<V: ReadView> Reader<'_, V> {
                     .map_err(|broken| self.damaged(broken))
                     .and_then(|decoded| self.check_expiry(decoded));
                 match seen {
-                    Ok(Visibility::Visible { value, .. }) => visit(&key, value),
+                    Ok(Visibility::Visible { value, ttl_seconds }) => {
+                        visit(&key, value, ttl_seconds)
+                    }
                     Ok(Visibility::Expired) if self.clock_behind.get() => ControlFlow::Break(()),
                     Ok(Visibility::Expired) => ControlFlow::Continue(()),
                     Err(broken) => {

@@ -130,7 +130,6 @@ mod tests {
             body: ReadBody::Raw(ReadCommand::BatchGet {
                 space: Default::default(),
                 keys: Vec::new(),
-                with_ttls: false,
             }),
             expiry: Expiry::RegionClock,
             response_bytes_max: 0,

@@ -230,7 +230,6 @@ mod tests {
             body: ReadBody::Raw(ReadCommand::BatchGet {
                 space: Default::default(),
                 keys: vec!["k".into()],
-                with_ttls: false,
             }),
             expiry: Expiry::RegionClock,
             response_bytes_max: 1 << 20,

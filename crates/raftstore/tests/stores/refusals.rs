@@ -117,11 +117,7 @@ fn empty_key_is_served_only_by_the_leader_of_the_first_region() {
             ),
             (ReadCommand::Ttl { space, key }, RegionResponse::Ttl(None)),
             (
-                ReadCommand::BatchGet {
-                    space,
-                    keys,
-                    with_ttls: false,
-                },
+                ReadCommand::BatchGet { space, keys },
                 RegionResponse::Pairs(vec![]),
             ),
         ]
@@ -245,6 +241,7 @@ fn scan_that_starts_in_another_region_is_refused() {
             key_only,
             reverse,
             bytes_max: None,
+            with_ttls: false,
             within: None,
         };
         let many = ReadCommand::BatchScan {
@@ -320,6 +317,7 @@ fn malformed_requests_are_refused_as_invalid() {
             key_only: false,
             reverse,
             bytes_max: None,
+            with_ttls: false,
             within: None,
         })
     };
@@ -410,6 +408,7 @@ fn oversized_response_is_refused_instead_of_truncated() {
             key_only: false,
             reverse,
             bytes_max: None,
+            with_ttls: false,
             within: None,
         }
     };
@@ -424,7 +423,6 @@ fn oversized_response_is_refused_instead_of_truncated() {
     let batch_get = |keys: &[&str]| ReadCommand::BatchGet {
         space: RawSpace::RawV1,
         keys: keys.iter().map(|key| bytes(key)).collect(),
-        with_ttls: false,
     };
     let many = ["ax"; 100].into_iter().chain(["a", "b", "c"]);
     let many: Vec<&str> = many.collect();
@@ -524,6 +522,7 @@ fn empty_key_is_an_ordinary_key() {
         key_only: false,
         reverse: false,
         bytes_max: None,
+        with_ttls: false,
         within: None,
     };
     let found = cluster.call(region_id, RequestBody::Read(scan));

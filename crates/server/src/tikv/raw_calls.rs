@@ -161,22 +161,13 @@ impl RawCall for RawBatchGetRequest {
         let space = convert::space(self.context.as_ref(), &self.cf)?;
         let mut keys = self.keys;
         keys.retain(|key| convert::can_exist(space, key, max_key_bytes));
-        read(ReadCommand::BatchGet {
-            space,
-            keys,
-            with_ttls: self.strata_need_ttl,
-        })
+        read(ReadCommand::BatchGet { space, keys })
     }
 
     fn response(response: RegionResponse) -> Result<RawBatchGetResponse, Refusal> {
-        let (pairs, strata_ttls) = match response {
-            RegionResponse::PairsWithTtls(found, ttls) => (convert::pairs(found), ttls),
-            other => (pairs(other)?, Vec::new()),
-        };
         Ok(RawBatchGetResponse {
-            region_error: None,
-            pairs,
-            strata_ttls,
+            pairs: pairs(response)?,
+            ..Default::default()
         })
     }
 }
@@ -204,14 +195,20 @@ impl RawCall for RawScanRequest {
             key_only: self.key_only,
             reverse: self.reverse,
             bytes_max: std::num::NonZeroU32::new(self.strata_max_response_bytes),
+            with_ttls: self.strata_need_ttl,
             within: None,
         })
     }
 
     fn response(response: RegionResponse) -> Result<RawScanResponse, Refusal> {
+        let (kvs, strata_ttls) = match response {
+            RegionResponse::PairsWithTtls(found, ttls) => (convert::pairs(found), ttls),
+            other => (pairs(other)?, Vec::new()),
+        };
         Ok(RawScanResponse {
-            kvs: pairs(response)?,
-            ..Default::default()
+            region_error: None,
+            kvs,
+            strata_ttls,
         })
     }
 }

@@ -53,7 +53,7 @@ impl FirstKey {
                 | ReadCommand::Scan {
                     space, start: key, ..
                 } => self.set(v2(*space), [key]),
-                ReadCommand::BatchGet { space, keys, .. } => self.set(v2(*space), keys),
+                ReadCommand::BatchGet { space, keys } => self.set(v2(*space), keys),
                 ReadCommand::BatchScan { space, ranges, .. }
                 | ReadCommand::Checksum { space, ranges } => {
                     self.set(v2(*space), ranges.iter().map(|range| &range.0))
@@ -131,11 +131,7 @@ mod tests {
     fn described(space: RawSpace, keys: &[&[u8]]) -> SlowRequest {
         let keys = keys.iter().copied().map(Bytes::copy_from_slice).collect();
         let mut first = FirstKey::NONE;
-        first.set_raw(&RequestBody::Read(ReadCommand::BatchGet {
-            space,
-            keys,
-            with_ttls: false,
-        }));
+        first.set_raw(&RequestBody::Read(ReadCommand::BatchGet { space, keys }));
         first.describe()
     }
 

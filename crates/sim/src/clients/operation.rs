@@ -142,11 +142,7 @@ impl ClientOperation {
                     ttl_seconds: 0,
                 }))
             }
-            Self::BatchGet(keys) => RequestBody::Read(ReadCommand::BatchGet {
-                space,
-                keys,
-                with_ttls: false,
-            }),
+            Self::BatchGet(keys) => RequestBody::Read(ReadCommand::BatchGet { space, keys }),
             Self::BatchPut(pairs) => {
                 let mutations = pairs.into_iter();
                 write(
@@ -170,6 +166,7 @@ impl ClientOperation {
                     key_only: false,
                     reverse,
                     bytes_max: None,
+                    with_ttls: false,
                     within: None,
                 })
             }

@@ -311,6 +311,7 @@ impl Host for SimHost {
                 key_only: true,
                 reverse: false,
                 bytes_max: None,
+                with_ttls: false,
                 within: None,
             });
             Box::pin(async move {

@@ -178,7 +178,7 @@ pub struct ExportArgs {
     /// Export only the keys that start with this prefix.
     #[arg(long, conflicts_with_all = ["start", "end"])]
     pub prefix: Option<String>,
-    /// Skip TTL lookups; this is faster, but all keys are exported without an expiry.
+    /// Export all keys without an expiry.
     #[arg(long)]
     pub without_ttl: bool,
     /// In CSV, prefix an apostrophe to cells that a spreadsheet would run as formulas. Importing

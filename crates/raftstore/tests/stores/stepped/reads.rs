@@ -18,6 +18,7 @@ fn scans_respect_their_bounds_limit_and_direction() {
             key_only,
             reverse,
             bytes_max: None,
+            with_ttls: false,
             within: None,
         };
         match cluster.call(region_id, RequestBody::Read(read)) {
@@ -166,6 +167,7 @@ fn api_v1_and_v2_keys_are_stored_separately() {
             key_only: false,
             reverse: false,
             bytes_max: None,
+            with_ttls: false,
             within: None,
         })
     };

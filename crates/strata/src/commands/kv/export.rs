@@ -1,9 +1,7 @@
 //! `strata kv export`: scans a range page by page, and writes each pair with its TTL as a row.
 //!
-//! Scans do not return TTLs, so a scan lists the keys, and a batch get reads each value with its TTL. A key that
-//! expires or is deleted between the scan and that read is omitted. A page is consistent within
-//! each region, but the export as a whole is not. The output file appears only when it is complete
-//! (`output_file`).
+//! A page is consistent within each region, but the export as a whole is not. The output file appears
+//! only when it is complete (`output_file`).
 //!
 //! `strata txn export` reads all pages from one snapshot, and has no TTLs.
 
@@ -86,30 +84,26 @@ async fn write_rows(
     target.write(rows::header(row_format).as_bytes())?;
     let bar = progress::bar(None);
     let (mut next, mut count, mut formulas) = (range.start.clone(), 0u64, 0u64);
-    let (mut limit, with_ttls) = (PAGE_ROWS_FIRST, !args.without_ttl && !space.is_txn);
+    let mut limit = PAGE_ROWS_FIRST;
     loop {
         let scan = Scan {
             start: next.clone(),
             end: range.end.clone(),
             limit: Some(limit),
-            keys_only: with_ttls,
             ..Scan::default()
         };
+        let permanent =
+            |pairs: Vec<_>| Vec::from_iter(pairs.into_iter().map(|(key, value)| (key, value, 0)));
         let page = match &snapshot {
-            Some(snapshot) => connection.explain(snapshot.scan(scan).await).await?,
-            None => connection.raw.scan(scan).await?,
+            Some(snapshot) => permanent(connection.explain(snapshot.scan(scan).await).await?),
+            None if args.without_ttl => permanent(connection.raw.scan(scan).await?),
+            None => connection.raw.scan_with_ttls(scan).await?,
         };
         let full = page.len() == limit;
-        if let Some((last, _)) = page.last() {
+        limit = page_rows(&page);
+        if let Some((last, ..)) = page.last() {
             next = [last, &b"\0"[..]].concat().into();
         }
-        let page = if with_ttls {
-            let keys = page.into_iter().map(|(key, _)| key).collect();
-            connection.raw.batch_get_with_ttl(keys).await?
-        } else {
-            Vec::from_iter(page.into_iter().map(|(key, value)| (key, value, 0)))
-        };
-        limit = page_rows(&page);
         let mut lines = String::new();
         for (key, value, ttl_seconds) in page {
             let mut row = Row {
