@@ -71,9 +71,13 @@ pub fn header(lines: &[Line], key: usize, value: usize, may_be_export: bool) -> 
         later.iter().all(is_numbered),
         !may_be_export,
     ];
-    // Many people store this pair as a trial, so real exports begin with it.
-    let is_trial = may_be_export && (key_name, value_name) == ("key", "value");
-    let is_likely = !later.is_empty() && !is_trial && count(signs) >= HEADER_SIGNS;
+    // Real exports begin with pairs such as `api_key`, `secret_value`, and with the trial `key`, `value`.
+    let is_bare = |name: &str| COLUMN_WORDS.contains(&name.to_lowercase().as_str());
+    let is_pair = may_be_export
+        && (!is_bare(key_name)
+            || !is_bare(value_name)
+            || (key_name, value_name) == ("key", "value"));
+    let is_likely = !later.is_empty() && !is_pair && count(signs) >= HEADER_SIGNS;
     let ttl = layout::column(&first.cells, "ttl").map_or("", |_| ",ttl");
     let mut columns = format!("{key_name},{value_name}{ttl}");
     if columns.contains(' ') {

@@ -30,6 +30,10 @@ pub struct Table {
     expiring: u64,
     /// The warning about the file's first rows.
     doubt: Option<String>,
+    /// The lines that were skipped as headers or titles.
+    skipped: usize,
+    /// The first of them that follows the file's own header.
+    first_repetition: Option<u64>,
     suspects: Suspects,
 }
 
@@ -77,13 +81,18 @@ impl Table {
         if is_guessed && layout.is_none() {
             check_plain(&lines, may_be_export, hex)?;
         }
-        let may_skip_pair = may_be_export && found_header.is_some();
+        // Exports up to 0.8.0 wrote a pair such as `KEY`, `VALUE` as it is. Skipping it would lose it.
+        if let Some(layout) = found_header.filter(|_| may_be_export) {
+            let ttl = layout.ttl.map_or("", |_| ",ttl");
+            return Err(format!(
+                "line {} is a header, or a pair of an export; use --rows tsv --columns key,value{ttl} \
+                 for a header, or --rows tsv to import it as a row",
+                layout.preamble.len()
+            ));
+        }
         let mut table = Self::new(Splitter::Tsv(args.dialect), layout, &lines)?;
         table.is_guessed = is_guessed;
         table.trusts_ttl = !is_guessed || may_be_export;
-        if may_skip_pair {
-            table.doubt = Some("skipped the header; if it is a pair, use --rows tsv".into());
-        }
         Ok(table)
     }
 
@@ -115,6 +124,8 @@ impl Table {
             trusts_ttl: false,
             expiring: 0,
             doubt,
+            skipped: 0,
+            first_repetition: None,
             suspects: Suspects::default(),
         })
     }
@@ -131,11 +142,13 @@ impl Table {
                 self.skip_rest(input, line.number)?;
                 break;
             }
-            if self
-                .layout
-                .as_ref()
-                .is_some_and(|layout| layout.is_preamble(&line))
+            if let Some(layout) = &self.layout
+                && layout.is_preamble(&line)
             {
+                self.skipped += 1;
+                if self.skipped > layout.preamble.len() {
+                    self.first_repetition.get_or_insert(line.number);
+                }
                 continue;
             }
             let row = self.parse(&line, hex);
@@ -218,7 +231,17 @@ impl Table {
 
     /// Returns what the user should know about the rows that were read.
     pub fn notes(&self, file: &str) -> Vec<String> {
-        let warnings = self.doubt.iter().cloned().chain(self.suspects.warnings());
+        let repeated = (self.first_repetition).map(|line| {
+            format!(
+                "skipped the rows that repeat the header or a title, beginning with line {line}"
+            )
+        });
+        let warnings = self
+            .doubt
+            .iter()
+            .cloned()
+            .chain(repeated)
+            .chain(self.suspects.warnings());
         let mut notes = Vec::from_iter(warnings.map(|text| format!("warning: {file}: {text}")));
         if self.expiring > 0 {
             notes.push(format!(

@@ -17,7 +17,7 @@ fn read(name: &str, content: impl AsRef<[u8]>, flags: &str) -> Result<String, St
 #[test]
 fn headers_titles_and_marks_mean_the_same_in_csv_and_tsv() {
     for content in [
-        "KEY|VALUE\na|1\nb|2\n",
+        "KEY|VALUE\na|1\nb|2\n\n",
         "key|value\na|1\nb|2",
         "Note|Value|Key\nx|1|a\n|2|b\n",
         "key|value|ttl\na|1\nb|2|\n",
@@ -89,6 +89,18 @@ fn ambiguous_tsv_is_refused_and_its_advice_works() {
             "line 1 looks like a header",
             "--rows tsv --columns id,name",
             "p/ann=Ann/0",
+        ),
+        (
+            "KEY\tVALUE\na\t1\n",
+            "line 1 is a header, or a pair of an export",
+            "--rows tsv --columns key,value",
+            "a=1/0",
+        ),
+        (
+            "value\tkey\nz\t1\n",
+            "line 1 is a header, or a pair of an export",
+            "--rows tsv",
+            "value=key/0 z=1/0",
         ),
         (
             "Artikel\tPreis\n1001\t5\n",
@@ -178,6 +190,7 @@ fn plain_two_columns_need_no_flags() {
         "mode\tfast\nlimit\t10\ntimeout\t30\n",
         "motd\thello\naccount/1\t90\naccount/2\t110\n",
         "api_key\tsecret\napp\tshop\n",
+        "my_key\tmy_value\nuser:1\talice\n",
         "second_key\tsecond_value\nfirst_key\tfirst_value\n",
         "key2\tvalue2\nkey1\tvalue1\n",
         "DEBUG\t\nAPP\tshop\n",
@@ -209,7 +222,10 @@ fn doubtful_row_is_never_imported_or_skipped_silently() {
             "key\tvalue\nlater\t1\n",
             "line 1, which looks like a header",
         ),
-        ("KEY\tVALUE\na\t1\n", "skipped the header"),
+        (
+            "key\tvalue\r\na\t1\r\nkey\tValue\r\n",
+            "beginning with line 3",
+        ),
         ("Stock\t\na\t1\n", "is line 1 a title"),
         ("a\t1\nTotal\t1\n", "line 2, which looks like a total"),
         ("p/ann\tAnn\t3\n", "1 row will expire"),
