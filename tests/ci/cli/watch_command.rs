@@ -123,9 +123,8 @@ async fn watch_continues_if_its_command_is_missing_after_the_first_run() {
     let mut notes = BufReader::new(watch.process.stderr.take().unwrap()).lines();
     let note = notes.find(|note| note.as_ref().unwrap().contains("cannot run"));
     let note = note.unwrap().unwrap();
-    assert!(note.contains("runs again after the next change"), "{note}");
+    assert!(note.contains("trying again"), "{note}");
     symlink("/bin/sh", &program).unwrap();
-    change(&cluster);
     assert_eq!(watch.line(), "ran");
     watch.end_by(Signal::SIGTERM);
 }

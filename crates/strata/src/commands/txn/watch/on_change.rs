@@ -10,12 +10,14 @@ use std::ffi::OsString;
 use std::fs::File;
 use std::io::{BufWriter, Seek, Write};
 use std::process::Command;
+use std::time::Duration;
 
 use futures::TryStreamExt;
 use nix::sys::signal::Signal;
 use serde_json::json;
 use strata_client::txn::{Watch, WatchEvent};
 use strata_client::{Scan, Timestamp, TxnClient, TxnError};
+use tokio::time::sleep;
 
 use crate::args::Spared;
 use crate::exit::{Failure, Outcome};
@@ -25,6 +27,8 @@ use crate::{output, text};
 
 /// How long a run may take to end after SIGTERM, before it is killed.
 const GRACE_SECONDS: u64 = 10;
+/// The pause before a command that could not start is tried again.
+const RESTART_PAUSE: Duration = Duration::from_secs(2);
 
 /// The command that `strata txn watch -- COMMAND` runs after changes, and the range of keys that it
 /// gets as its input.
@@ -63,13 +67,16 @@ impl OnChange<'_> {
                 WatchEvent::Put { ts, .. } | WatchEvent::Delete { ts, .. } if ts <= read_at => {}
                 WatchEvent::Resolved(_) => {}
                 WatchEvent::Stalled(reason) => note_wait(&reason),
-                _ => {
+                // No further change may come, so waiting for one could leave an old value applied.
+                _ => loop {
                     let input;
                     (input, read_at) = self.input().await?;
-                    if let Err(reason) = self.run(input, running).await {
-                        self.note_failure(&reason);
-                    }
-                }
+                    let Err(reason) = self.run(input, running).await else {
+                        break;
+                    };
+                    output::note(&format!("{reason}; trying again in {RESTART_PAUSE:?}"));
+                    sleep(RESTART_PAUSE).await;
+                },
             }
         }
         Ok(())
@@ -96,16 +103,12 @@ impl OnChange<'_> {
             die_of(Signal::SIGINT);
         }
         if let Some(code @ 1..) = report.code {
-            self.note_failure(&format!("exit code {code}"));
+            output::note(&format!(
+                "{} failed (exit code {code}), and runs again after the next change",
+                self.command[0].display()
+            ));
         }
         report.error.map_or(Ok(()), Err)
-    }
-
-    fn note_failure(&self, reason: &str) {
-        output::note(&format!(
-            "{} failed ({reason}), and runs again after the next change",
-            self.command[0].display()
-        ));
     }
 
     /// Returns a file with the watched keys, and the timestamp at which they were read. If they
