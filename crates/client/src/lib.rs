@@ -119,6 +119,7 @@ mod raw_stream;
 mod reaction;
 mod refusal;
 mod replicas;
+mod routing;
 mod scheduler;
 mod stamps;
 mod streams;
