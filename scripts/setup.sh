@@ -94,7 +94,7 @@ version=$(grep -A1 '^name = "librocksdb-sys"$' Cargo.lock | sed -n 's/^version =
 library=$cache/rocksdb
 build="$version $(grep -v '^#' scripts/build-rocksdb.sh | cksum) $("$cxx" --version | sed -n 1p)"
 if [ ! -f "$library/librocksdb.a" ] || [ "$(cat "$library/VERSION" 2>/dev/null)" != "$build" ]; then
-    say "compiling RocksDB ($version), once; this takes 6 to 10 minutes on two cores"
+    say "compiling RocksDB ($version), once; this takes 4 to 10 minutes on two cores"
     # The version is written last, so that a run that was cut off is continued.
     rm -f "$library/VERSION"
     scripts/build-rocksdb.sh "$library"
