@@ -100,6 +100,7 @@ async fn open_and_serve(
     let dropped = metrics.log_lines_dropped.clone();
     let store_id = Arc::new(AtomicU64::new(options.id));
     let logger = logging::logger(&options.config.log, store_id.clone(), dropped);
+    let _flush = logging::FlushOnDrop(logger.clone());
     for warning in &options.config_warnings {
         warn!(logger, "{}", warning);
     }

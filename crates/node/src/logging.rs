@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use crossbeam::channel::{Sender, bounded};
-use slog::{Drain, FnValue, Level, Logger, OwnedKVList, Record, o};
+use slog::{Drain, FlushError, FnValue, Level, Logger, OwnedKVList, Record, o};
 use slog_async::AsyncRecord;
 use strata_raftstore::Counter;
 
@@ -101,11 +101,20 @@ impl Drain for Queue {
         }
         Ok(())
     }
+
+    fn flush(&self) -> Result<(), FlushError> {
+        self.wait_until_written(Instant::now() + FLUSH_TIMEOUT);
+        Ok(())
+    }
 }
 
-impl Drop for Queue {
+/// Waits, when it is dropped, until the lines so far are written. Background threads may keep their
+/// clones of the logger until the process exits, so dropping the logger itself would not do that.
+pub(crate) struct FlushOnDrop(pub(crate) Logger);
+
+impl Drop for FlushOnDrop {
     fn drop(&mut self) {
-        self.wait_until_written(Instant::now() + FLUSH_TIMEOUT);
+        self.0.flush().expect("the queue supports flushing");
     }
 }
 
@@ -141,7 +150,11 @@ mod tests {
         (config.format, config.queue_lines) = (format, 4);
         let (output, dropped) = (SlowOutput::default(), Arc::<Counter>::default());
         let queue = Queue::new(&config, output.clone(), dropped.clone());
-        (Logger::root(queue, o!()), output, dropped)
+        (
+            Logger::root(queue.filter_level(Level::Info).fuse(), o!()),
+            output,
+            dropped,
+        )
     }
 
     #[test]
@@ -165,11 +178,19 @@ mod tests {
     }
 
     #[test]
+    fn last_line_is_written_although_another_thread_keeps_the_logger() {
+        let (logger, output, _) = start(LogFormat::Text);
+        info!(logger, "stopped");
+        drop(FlushOnDrop(logger.clone()));
+        assert!(output.0.lock().concat().contains("stopped"));
+    }
+
+    #[test]
     fn log_continues_after_a_failed_write() {
         let (logger, output, dropped) = start(LogFormat::Text);
         info!(logger, "unwritable");
         info!(logger, "later");
-        drop(logger);
+        drop(FlushOnDrop(logger));
         assert!(output.0.lock().concat().contains("later"));
         assert_eq!(dropped.get(), 1);
     }
