@@ -1,5 +1,7 @@
 //! Tests that run the commands of `strata why` exactly as it prints them.
 
+use std::time::{Duration, Instant};
+
 use nix::sys::signal::Signal;
 use serde_json::Value;
 use strata_tests::steps::membership::wait_for;
@@ -198,6 +200,13 @@ async fn printed_commands_correct_a_wrong_cluster_token() {
         );
         assert!(text.contains(cause) && !text.contains("leader"), "{text}");
     }
+    eventually_sync("a check that waits for the bootstrap", || {
+        let began = Instant::now();
+        let check = through(&cluster.address(1), "--timeout 2 why --check");
+        let has_waited = check.code == 1 && began.elapsed() >= Duration::from_secs(2);
+        has_waited.then_some(()).ok_or(check)
+    })
+    .await;
     let status = through(&cluster.address(1), "status").expect(3).stdout;
     assert!(
         status.contains(cause) && !status.contains("0.0.0.0:0"),

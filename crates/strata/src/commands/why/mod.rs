@@ -10,7 +10,7 @@ use std::time::Duration;
 use serde::Serialize;
 use serde_json::{Value, json};
 use strata_client::{RawClient, RegionInfo, Security};
-use strata_diagnosis::findings::Remedy;
+use strata_diagnosis::findings::{Kind, Remedy};
 use strata_diagnosis::pages::region::{RegionPage, SampledCall, SampledWrite};
 use strata_diagnosis::pages::why::FindingEntry;
 use strata_diagnosis::survey::Diagnosis;
@@ -48,10 +48,13 @@ async fn cluster(global: &Global, checks: bool) -> Outcome {
     connect::wait_for_resolver(global, &global.endpoints).await?;
     let deadline = Instant::now() + Duration::from_secs_f64(global.timeout);
     let mut result = diagnosis::diagnose(global).await?;
-    // Nodes that have just started have no verdict yet. A check that failed then would fail after
-    // every start, so it waits for one.
-    let is_undecided =
-        |best: &Diagnosis| best.page.known == Some(false) && best.page.findings.is_empty();
+    // Nodes that have just started have no verdict yet, or have not even bootstrapped the cluster. A
+    // check that failed then would fail after every start, so it waits.
+    let is_undecided = |best: &Diagnosis| {
+        let findings = &best.page.findings;
+        (best.page.known == Some(false) && findings.is_empty())
+            || (findings.iter()).any(|one| one.known_kind() == Some(Kind::NotBootstrapped))
+    };
     while checks && result.as_ref().is_ok_and(is_undecided) && Instant::now() < deadline {
         sleep(VERDICT_PAUSE).await;
         result = diagnosis::diagnose(global).await?;
