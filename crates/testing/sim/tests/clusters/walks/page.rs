@@ -127,7 +127,7 @@ fn errors(page: &str) -> Vec<String> {
         match part {
             Part::Link { target, .. } if target.is_empty() => {}
             Part::Link { text, target } => {
-                let path = path_of("../../docs").join(&target);
+                let path = path_of("../../../docs").join(&target);
                 file = std::fs::read_to_string(&path).unwrap_or_default();
                 let item = text
                     .strip_prefix('`')
@@ -168,7 +168,7 @@ fn errors(page: &str) -> Vec<String> {
 
 #[test]
 fn page_agrees_with_the_scripts_and_the_code() {
-    let page = read(&path_of("../../docs/walks.md"));
+    let page = read(&path_of("../../../docs/walks.md"));
     let found = errors(&page);
     assert!(found.is_empty(), "docs/walks.md:\n{}", found.join("\n\n"));
     for walk in WALKS {
@@ -183,7 +183,7 @@ fn page_agrees_with_the_scripts_and_the_code() {
 #[test]
 fn outdated_page_is_detected() {
     let code = "(../crates/raftstore/src/worker/log_write.rs)";
-    let script = "[script](../crates/sim/testdata/walks/put.txt)";
+    let script = "[script](../crates/testing/sim/testdata/walks/put.txt)";
     for page in [
         "[gone](../crates/gone.rs)".to_owned(),
         format!("[`write_lo`]{code}"),

@@ -14,7 +14,7 @@ mod commands;
 mod page;
 mod printer;
 mod render;
-#[path = "../../../../raft/tests/golden/script.rs"]
+#[path = "../../../../../raft/tests/golden/script.rs"]
 mod script;
 
 use std::path::{Path, PathBuf};
