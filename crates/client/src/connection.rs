@@ -41,7 +41,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
-use strata_net::{BufferedSocket, Security, dial};
+use strata_net::{BufferedSocket, Security, dial, unpinned};
 use tokio::sync::{oneshot, watch};
 use tonic::ConnectError;
 use tonic::body::Body;
@@ -86,6 +86,8 @@ pub struct Connection {
 }
 
 struct Shared {
+    /// What is dialled. It differs from the authority if it is pinned to one address of a name.
+    address: String,
     authority: Authority,
     connect_timeout: Duration,
     security: Option<Arc<Security>>,
@@ -213,7 +215,8 @@ impl Connection {
     ) -> Result<Self, InvalidUri> {
         Ok(Self {
             shared: Arc::new(Shared {
-                authority: address.parse()?,
+                address: address.to_owned(),
+                authority: unpinned(address).parse()?,
                 connect_timeout,
                 security,
                 own_node,
@@ -246,7 +249,7 @@ impl Connection {
     }
 
     pub(crate) fn address(&self) -> &str {
-        self.shared.authority.as_str()
+        &self.shared.address
     }
 
     /// Returns how many concurrent calls the node allows, if it is connected.
@@ -392,7 +395,7 @@ impl Shared {
     }
 
     async fn handshake(&self) -> io::Result<Open> {
-        let (address, security) = (self.authority.as_str(), self.security.as_deref());
+        let (address, security) = (&self.address, self.security.as_deref());
         let socket = match &self.own_node {
             Some(node) => node.connect().await?,
             None => BufferedSocket::new(dial(address, self.connect_timeout, security).await?),

@@ -2,11 +2,15 @@
 //!
 //! A client stays with its preferred node until a call to that node fails.
 //!
+//! A listed host name may stand for several nodes, of which a connection reaches only one. After a
+//! failure, the client adds a [pinned](strata_net::expand) endpoint for each. The name itself stays.
+//!
 //! Invariant: there is always at least one endpoint.
 
 use crate::channels;
 use parking_lot::RwLock;
 use std::collections::VecDeque;
+use strata_net::{expand, unpinned};
 
 /// Maximum number of endpoints. Nodes that are discovered beyond this limit are ignored.
 const ENDPOINTS_MAX: usize = 1024;
@@ -33,15 +37,21 @@ impl Endpoints {
         })
     }
 
-    /// Returns all addresses, in the order in which they were added.
+    /// Returns all addresses but the pinned ones, in the order in which they were added.
     pub(crate) fn all(&self) -> Vec<String> {
-        self.0.read().addresses.clone()
+        let mut all = self.0.read().addresses.clone();
+        all.retain(|address| unpinned(address) == address);
+        all
     }
 
     /// Returns whether `address` is one of the endpoints with which the client was created, as
     /// opposed to one that a node has advertised.
     pub(crate) fn is_listed(&self, address: &str) -> bool {
-        self.0.read().listed.iter().any(|one| one == address)
+        self.0
+            .read()
+            .listed
+            .iter()
+            .any(|one| one == unpinned(address))
     }
 
     /// Returns whether the client can continue if `address` leads to another cluster. It can if
@@ -89,16 +99,38 @@ impl Endpoints {
     /// Adds an endpoint. Any store's address is worth adding, because every store serves scheduler
     /// calls and may outlive the nodes known so far.
     pub(crate) fn learn(&self, url: &str) {
-        let addresses = &mut self.0.write().addresses;
-        if let Ok(address) = channels::normalize(url)
-            && addresses.len() < ENDPOINTS_MAX
-            && !addresses.contains(&address)
-        {
-            addresses.push(address);
+        if let Ok(address) = channels::normalize(url) {
+            self.add(&address);
         }
     }
 
-    /// Drops the endpoint of a removed store, because another cluster may take over its address.
+    /// Looks up the listed names, and returns the pinned endpoints that are new.
+    pub(crate) async fn look_up(&self) -> Vec<String> {
+        let listed = self.0.read().listed.clone();
+        self.replace_pinned(expand(&listed).await)
+    }
+
+    fn replace_pinned(&self, mut found: Vec<String>) -> Vec<String> {
+        for old in self.in_turn() {
+            if unpinned(&old) != old && !found.contains(&old) {
+                self.forget(&old);
+            }
+        }
+        // The name has probably led to its first address, which has just failed.
+        found.reverse();
+        found.retain(|one| unpinned(one) != one && self.add(one));
+        found
+    }
+
+    /// Returns whether the address is new, and there was room for it.
+    fn add(&self, address: &String) -> bool {
+        let addresses = &mut self.0.write().addresses;
+        let is_added = addresses.len() < ENDPOINTS_MAX && !addresses.contains(address);
+        addresses.extend(is_added.then(|| address.clone()));
+        is_added
+    }
+
+    /// Drops an endpoint that its node has left, because another cluster may take over its address.
     /// Does nothing if it is the only endpoint.
     pub(crate) fn forget(&self, address: &str) {
         let mut state = self.0.write();
@@ -106,5 +138,25 @@ impl Endpoints {
             state.addresses.retain(|other| other != address);
             state.preferred %= state.addresses.len();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pinned_endpoints_follow_the_name_and_stay_private() {
+        let at = |host| format!("kv:1 (127.0.0.{host}:1)");
+        let endpoints = Endpoints::new(vec!["kv:1".into()]).unwrap();
+        endpoints.learn("node:1");
+        assert_eq!(endpoints.replace_pinned(vec![at(1), at(2)]), [at(2), at(1)]);
+        assert_eq!(endpoints.replace_pinned(vec![at(2), at(3)]), [at(3)]);
+        assert_eq!(endpoints.in_turn(), ["kv:1", "node:1", &at(2), &at(3)]);
+        assert_eq!(endpoints.all(), ["kv:1", "node:1"]);
+        // Another cluster at one address of the name does not end the client.
+        assert!(endpoints.is_listed(&at(2)) && endpoints.can_do_without(&at(2)));
+        assert!(endpoints.replace_pinned(vec!["kv:1".into()]).is_empty());
+        assert_eq!(endpoints.in_turn(), ["kv:1", "node:1"]);
     }
 }

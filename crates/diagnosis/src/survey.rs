@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 pub use strata_control::Clock;
+use strata_net::unpinned;
 use strata_proto::refusal::OTHER_CLUSTER_HERE;
 
 use crate::findings::certificates::OTHERWISE;
@@ -160,7 +161,7 @@ impl Diagnosis {
         let endpoint = |address: &str| format!(" --endpoints={}", quote(address));
         let (advertised, used) = (
             endpoint(&self.status.address),
-            endpoint(&self.address) + connection_flags,
+            endpoint(unpinned(&self.address)) + connection_flags,
         );
         for finding in &mut self.page.findings {
             let Some(Finding {

@@ -12,6 +12,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use crate::credentials::TlsError;
+use crate::endpoints::{split, unpinned};
 use crate::secure::Secure;
 use crate::{CertificateFiles, Credentials, CredentialsError, Socket, resolve};
 
@@ -53,7 +54,7 @@ impl Security {
 }
 
 /// Connects to the first address of `HOST:PORT` that accepts the connection. The timeout is divided
-/// equally among the addresses.
+/// equally among the addresses. A [pinned](crate::expand) endpoint has only one.
 ///
 /// # Errors
 /// Returns `ConnectionRefused` if any address refused the connection, because that error is more
@@ -82,12 +83,14 @@ pub async fn dial_as(
             format!("no connection within {waited:?}"),
         )
     };
-    let addresses = timeout(time_limit, resolve(address)).await.map_err(|_| {
-        let text = format!("the host name was not resolved within {time_limit:?}");
-        io::Error::new(io::ErrorKind::TimedOut, text)
-    })??;
+    let addresses = timeout(time_limit, resolve(split(address).1))
+        .await
+        .map_err(|_| {
+            let text = format!("the host name was not resolved within {time_limit:?}");
+            io::Error::new(io::ErrorKind::TimedOut, text)
+        })??;
     let share = time_limit / u32::try_from(addresses.len()).unwrap_or(1).max(1);
-    let host = host_of(advertised);
+    let host = host_of(unpinned(advertised));
     let mut failure = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
     for address in addresses {
         let connecting = async {

@@ -11,6 +11,7 @@ use hyper::{Request, header};
 use hyper_util::rt::TokioIo;
 
 use crate::dial::{Security, dial};
+use crate::unpinned;
 
 /// Largest response body that is accepted. A node's pages are far smaller.
 const BODY_BYTES_MAX: usize = 4 << 20;
@@ -44,7 +45,7 @@ async fn exchange(
 ) -> Result<(u16, String), BoxError> {
     let socket = dial(address, time, security).await?;
     let request = Request::get(path)
-        .header(header::HOST, address)
+        .header(header::HOST, unpinned(address))
         .header(header::CONNECTION, "close")
         .body(Empty::<Bytes>::new())?;
     let (mut sender, connection) = http1::handshake(TokioIo::new(socket)).await?;

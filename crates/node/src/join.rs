@@ -195,6 +195,10 @@ impl Clock for GrpcDialer {
 }
 
 impl Dialer for GrpcDialer {
+    fn expand<'a>(&'a self, listed: &'a [String]) -> BoxFuture<'a, Vec<String>> {
+        Box::pin(strata_net::expand(listed))
+    }
+
     fn join(
         &self,
         address: &str,

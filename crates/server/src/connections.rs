@@ -6,7 +6,7 @@ use std::sync::Arc;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use strata_control::Cluster;
-use strata_net::{Security, dial_as};
+use strata_net::{Security, dial_as, unpinned};
 use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
 use tower::service_fn;
@@ -26,7 +26,7 @@ impl Connector {
     /// Returns a channel that connects on first use and reconnects automatically, or `None` if the
     /// address is invalid.
     pub fn channel(&self, address: &str) -> Option<Channel> {
-        let endpoint = endpoint(address, &self.config)?;
+        let endpoint = endpoint(unpinned(address), &self.config)?;
         Some(self.connect_lazily(&endpoint, address, address))
     }
 

@@ -168,6 +168,16 @@ pub async fn wait_for_resolver(global: &Global, addresses: &[String]) -> Result<
     })
 }
 
+/// Returns an endpoint for each node that `--endpoints` lead to, for fetching their pages.
+///
+/// # Errors
+/// Same as [`wait_for_resolver`].
+pub async fn listed_nodes(global: &Global) -> Result<Vec<String>, Failure> {
+    wait_for_resolver(global, &global.endpoints).await?;
+    let normalized = |one: &String| strata_client::normalize_endpoint(one).unwrap_or(one.clone());
+    Ok(strata_net::expand(&Vec::from_iter(global.endpoints.iter().map(normalized))).await)
+}
+
 /// Checks a moment, and converts it to a time.
 pub async fn time_of(global: &Global, moment: Moment) -> Result<Time, Failure> {
     let client = transactions(connect(global).await?.scheduler(), Api::V1);

@@ -63,14 +63,15 @@ impl Asker for Machine<'_> {
 /// cannot reach.
 ///
 /// # Errors
-/// If the TLS flags are invalid.
+/// If the TLS flags are invalid, or no endpoint is resolved in time.
 pub async fn diagnose(global: &Global) -> Result<Result<Diagnosis, String>, Failure> {
     let machine = Machine {
         global,
         security: connect::security(global)?,
         started: Instant::now(),
     };
-    let found = survey(&machine, &global.endpoints, &connect::tls_flags(global)).await;
+    let nodes = connect::listed_nodes(global).await?;
+    let found = survey(&machine, &nodes, &connect::tls_flags(global)).await;
     for warning in found.iter().flat_map(|found| &found.warnings) {
         output::note(&format!("warning: {warning}"));
     }

@@ -8,6 +8,7 @@ mod health;
 mod joins;
 mod membership;
 mod memory_limit;
+mod names;
 mod quorum;
 mod revert;
 mod slow_network;

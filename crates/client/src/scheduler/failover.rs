@@ -78,6 +78,7 @@ impl Scheduler {
             endpoints.avoid(&address);
             failures += 1;
             if failures % nodes == 0 {
+                self.look_up_names(budget).await;
                 budget.pause(Duration::ZERO).await;
             }
         }
@@ -114,8 +115,11 @@ impl Scheduler {
     ) -> Result<Option<(String, GetMembersResponse)>> {
         let mut untried = self.shared.endpoints.in_turn();
         let mut calls = FuturesUnordered::new();
-        let (mut leaderless, mut refusal) = (Vec::new(), None);
+        let (mut leaderless, mut refusal, mut has_looked_up) = (Vec::new(), None, false);
         loop {
+            if untried.is_empty() && !std::mem::replace(&mut has_looked_up, true) {
+                untried.extend(self.look_up_names(budget).await);
+            }
             if leaderless.len() < LEADERLESS_MAX
                 && let Some(address) = untried.pop_front()
                 && let Ok(time) = budget.next_attempt(ATTEMPT_TIMEOUT)
@@ -150,6 +154,15 @@ impl Scheduler {
             (None, Some(refusal)) => Err(refusal),
             (found, _) => Ok(found),
         }
+    }
+
+    /// Returns the new endpoints to which the listed names lead. A simulator has no resolver.
+    async fn look_up_names(&self, budget: &RetryBudget) -> Vec<String> {
+        if self.environment().simulator().is_some() {
+            return Vec::new();
+        }
+        let found = Box::pin(tokio::time::timeout(budget.left(), self.nodes().look_up()));
+        found.await.unwrap_or_default()
     }
 
     async fn members_at(

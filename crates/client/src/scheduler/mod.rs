@@ -102,7 +102,8 @@ impl_pd_response!(
 );
 
 impl Scheduler {
-    /// Connects to a cluster through one or more of its nodes, each given as `HOST:PORT`.
+    /// Connects to a cluster through one or more of its nodes, each given as `HOST:PORT`. A host
+    /// name may have the addresses of several nodes.
     ///
     /// # Errors
     /// [`Error::BadEndpoint`] if the list is empty or an endpoint is invalid, [`Error::Refused`] if

@@ -41,12 +41,13 @@ impl Cluster {
                 continue;
             }
             let connected = Vec::from_iter(self.connected().into_iter().map(|other| other.address));
-            let (mut calls, deadline) = (FuturesUnordered::new(), dialer.now() + time);
             let unconnected = seeds.iter().filter(|seed| !connected.contains(seed));
-            for address in unconnected.chain(connected.get(round % connected.len().max(1))) {
-                if !self.book.avoids(address) {
-                    calls.push(within(dialer, deadline, dialer.join(address, self.query())));
-                }
+            let targets = unconnected.chain(connected.get(round % connected.len().max(1)));
+            let targets = Vec::from_iter(targets.filter(|at| !self.book.avoids(at)).cloned());
+            let targets = dialer.expand(&targets).await;
+            let (mut calls, deadline) = (FuturesUnordered::new(), dialer.now() + time);
+            for address in &targets {
+                calls.push(within(dialer, deadline, dialer.join(address, self.query())));
             }
             while let Some(response) = calls.next().await {
                 if let Some(Ok(response)) = response {

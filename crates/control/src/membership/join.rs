@@ -43,6 +43,12 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// The network calls that a node can make before it has a store.
 pub trait Dialer: Clock {
+    /// Returns an address for each node that the `listed` ones stand for, because a host name may
+    /// lead to several.
+    fn expand<'a>(&'a self, listed: &'a [String]) -> BoxFuture<'a, Vec<String>> {
+        Box::pin(async { listed.to_vec() })
+    }
+
     /// Calls `Join` on the node at an address. [`CallError::Invalid`] means that the node refused
     /// the call.
     fn join(
@@ -117,7 +123,8 @@ impl<D: Dialer> Joiner<D> {
         };
         let (end, mut failures) = (self.dialer.now() + JOIN_TIME, BTreeMap::new());
         while self.dialer.now() < end {
-            let (mut calls, mut refusal) = (self.call_all(&request, time), None);
+            let nodes = self.dialer.expand(&self.others).await;
+            let (mut calls, mut refusal) = (self.call_all(nodes, &request, time), None);
             while let Some((address, response)) = calls.next().await {
                 // A member that restarts must not exit because a call returns an error. The error
                 // may come from an unrelated process that now listens at a removed node's address.
@@ -159,17 +166,18 @@ impl<D: Dialer> Joiner<D> {
 
     fn call_all(
         &self,
+        nodes: Vec<String>,
         request: &JoinRequest,
         time: Duration,
-    ) -> FuturesUnordered<BoxFuture<'_, (&str, Result<JoinResponse, CallError>)>> {
+    ) -> FuturesUnordered<BoxFuture<'_, (String, Result<JoinResponse, CallError>)>> {
         let deadline = self.dialer.now() + time;
         let calls = FuturesUnordered::<BoxFuture<'_, _>>::new();
-        for address in &self.others {
-            let sent = self.dialer.join(address, request.clone());
+        for address in nodes {
+            let sent = self.dialer.join(&address, request.clone());
             calls.push(Box::pin(async move {
                 let silent = || Err(CallError::Unreachable("no response".to_owned()));
                 let response = within(&self.dialer, deadline, sent).await;
-                (address.as_str(), response.unwrap_or_else(silent))
+                (address, response.unwrap_or_else(silent))
             }));
         }
         calls

@@ -104,7 +104,7 @@ impl DamagedStore<'_> {
         let mut failure = CallError::invalid(
             "the node knows no other nodes, or they refuse it because it may be a copy",
         );
-        for address in self.others {
+        for address in &dialer.expand(self.others).await {
             let sent = dialer.replace_store(address, request.clone());
             let response = within(dialer, dialer.now() + CALL_TIME, sent).await;
             let silent = || Err(CallError::Unreachable("no response".to_owned()));

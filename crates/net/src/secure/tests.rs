@@ -179,6 +179,20 @@ async fn dial_falls_back_to_plaintext_only_if_allowed() {
 }
 
 #[tokio::test]
+async fn certificate_of_a_pinned_endpoint_must_name_its_host() {
+    let authority = Authority::new("test").unwrap();
+    let client = side(&authority, "client", VALID);
+    for (host, is_accepted) in [("kv.test", true), ("127.0.0.1", false)] {
+        let server = side(&authority, host, VALID);
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let endpoint = format!("kv.test:1 ({})", listener.local_addr().unwrap());
+        let accept = async { server.accept(listener.accept().await?.0).await };
+        let (_near, far) = tokio::join!(accept, dial(&endpoint, TIMEOUT, Some(&client)));
+        assert_eq!(far.is_ok(), is_accepted, "{host}");
+    }
+}
+
+#[tokio::test]
 async fn data_arrives_intact_when_both_sides_write_concurrently() {
     const TOTAL: usize = 8 << 20;
     let (server, client) = pair().await;

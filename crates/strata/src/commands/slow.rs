@@ -97,8 +97,8 @@ async fn query(global: &Global) -> Result<Vec<Node>, Failure> {
     let list = async |address: &str| {
         explained_page::<SlowPage>(address, "/slow", PAGE_TIMEOUT, security).await
     };
-    connect::wait_for_resolver(global, &global.endpoints).await?;
-    let endpoints = global.endpoints.iter().map(async |address| {
+    let listed = connect::listed_nodes(global).await?;
+    let endpoints = listed.iter().map(async |address| {
         let (status, page) = tokio::join!(
             json_page::<StatusPage>(address, "/status", PAGE_TIMEOUT, security),
             list(address)
@@ -128,6 +128,9 @@ async fn query(global: &Global) -> Result<Vec<Node>, Failure> {
             .find(|(_, address)| **address == node.address);
         node.store_id = node.store_id.or(member.map(|(id, _)| *id));
     }
+    // If one address of a name has failed, its node is reported below, under its advertised address.
+    let is_pinned = |node: &Node| strata_net::unpinned(&node.address) != node.address;
+    nodes.retain(|node| node.page.is_ok() || members.is_empty() || !is_pinned(node));
     // Several endpoints may lead to one node.
     let mut asked = BTreeSet::new();
     nodes.sort_by_key(|node| node.page.is_err());

@@ -1,38 +1,13 @@
 //! Tests with a DNS resolver that takes longer than the timeout of a connection attempt.
 
-use std::path::Path;
 use std::process::Command;
 
 use strata_tests::tls_flags;
-use strata_tests::{Cluster, ClusterOptions, eventually_sync, strata_binary};
-
-/// Compiles a library in `dir` that delays every name lookup by `seconds`, and returns the
-/// environment variables that preload it.
-fn slow_resolver(dir: &Path, seconds: u32) -> Vec<(String, String)> {
-    std::fs::write(dir.join("resolver.c"), include_str!("slow_resolver.c")).unwrap();
-    let arguments = [
-        "-shared",
-        "-fPIC",
-        "-o",
-        "resolver.so",
-        "resolver.c",
-        "-ldl",
-    ];
-    let compiled = Command::new("cc").args(arguments).current_dir(dir).status();
-    assert!(compiled.unwrap().success());
-    vec![
-        (
-            "LD_PRELOAD".into(),
-            dir.join("resolver.so").display().to_string(),
-        ),
-        ("RESOLVER_SECONDS".into(), seconds.to_string()),
-    ]
-}
+use strata_tests::{Cluster, ClusterOptions, eventually_sync, resolver, strata_binary};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cluster_and_cli_work_with_a_slow_resolver() {
-    let dir = tempfile::tempdir().unwrap();
-    let environment = slow_resolver(dir.path(), 5);
+    let environment = resolver(&["127.0.0.1"], 5);
     let mut cluster = Cluster::prepare(ClusterOptions {
         tls: true,
         environment: environment.clone(),
@@ -71,11 +46,10 @@ async fn cluster_and_cli_work_with_a_slow_resolver() {
 
 #[test]
 fn cli_reports_that_name_resolution_timed_out() {
-    let dir = tempfile::tempdir().unwrap();
     let port = strata_tests::ReservedPort::any().unwrap();
     let endpoint = port.address().replace("127.0.0.1", "localhost");
     let output = Command::new(strata_binary())
-        .envs(slow_resolver(dir.path(), 60))
+        .envs(resolver(&["127.0.0.1"], 60))
         .args([
             "--timeout",
             "0.1",

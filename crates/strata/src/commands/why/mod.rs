@@ -45,7 +45,6 @@ pub async fn run(global: &Global, args: &WhyArgs) -> Outcome {
 
 async fn cluster(global: &Global, checks: bool) -> Outcome {
     let security = connect::security(global)?;
-    connect::wait_for_resolver(global, &global.endpoints).await?;
     let deadline = Instant::now() + Duration::from_secs_f64(global.timeout);
     let mut result = diagnosis::diagnose(global).await?;
     // Nodes that have just started have no verdict yet, or have not even bootstrapped the cluster. A
@@ -67,7 +66,7 @@ async fn cluster(global: &Global, checks: bool) -> Outcome {
         );
         Failure::error(format!("no node returned a diagnosis ({errors}): {advice}"))
     })?;
-    let moves = query_scheduler(global, &best.address, security).await;
+    let moves = query_scheduler(global, strata_net::unpinned(&best.address), security).await;
     let page = &best.page;
     let is_healthy = page.known != Some(false) && page.healthy;
     print(global, &best, moves)?;
