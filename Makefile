@@ -26,7 +26,7 @@ SECONDS ?= 6
 QUICK ?=
 ONLY ?=
 
-# UPDATE=1: `make bench-quick` and `make hot-paths` write scripts/bench/benchmarks.json, and
+# UPDATE=1: `make bench-quick` and `make hot-paths` write bench/benchmarks.json, and
 # the other benchmarks write their parts of docs/benchmarks.md, whichever commit that shows.
 UPDATE ?=
 
@@ -112,7 +112,7 @@ test: build-tests ## unit tests, the simulator, planted faults and tests/quick
 SIMULATED := binary_id(/^strata-sim::(clusters|membership_search|transactions|planted_.*)$$/) or binary_id(=strata-backup::salvage)
 
 test-core: setup-tests
-	python3 -B -m unittest discover -q -s scripts/bench -t scripts
+	python3 -B -m unittest discover -q -s bench -t .
 	STRATA_BIN=$${STRATA_BIN:-$(TEST_BIN)} scripts/nextest.sh default -E 'not ($(SIMULATED))'
 	cargo test $(WORKSPACE) --doc -q
 
@@ -205,8 +205,7 @@ test-semver: setup ## compare the API of the public crates with the latest relea
 	scripts/test-tools.sh cargo-semver-checks
 	cargo semver-checks $(PUBLIC) --baseline-rev $(LATEST) --release-type minor --default-features
 
-BENCH_PYTHON := PYTHONPATH=scripts python3
-BENCH := $(BENCH_PYTHON) -m bench --seconds $(SECONDS) $(if $(QUICK),--quick) $(if $(ONLY),--only $(ONLY)) \
+BENCH := python3 -m bench --seconds $(SECONDS) $(if $(QUICK),--quick) $(if $(ONLY),--only $(ONLY)) \
 	$(if $(REGIONS),--regions $(REGIONS)) $(if $(UPDATE),--update)
 
 bench: $(OPTIMIZED) $(TOOLS) ## measure and rewrite docs/benchmarks.md; takes 30 minutes and needs root
@@ -225,12 +224,12 @@ build-hot-paths: setup-tests
 	@cargo build $(WORKSPACE) -q --bin hot-paths
 	@install -CD $(CARGO_TARGET_DIR)/debug/hot-paths $(DEV_DIR)/hot-paths
 
-bench-quick: $(OPTIMIZED) $(TOOLS) ## measure the key ratios and run hot-paths; UPDATE=1 writes scripts/bench/benchmarks.json
-	@$(BENCH_PYTHON) -m bench --only ratios --seconds 4 $(if $(UPDATE),--update)
+bench-quick: $(OPTIMIZED) $(TOOLS) ## measure the key ratios and run hot-paths; UPDATE=1 writes bench/benchmarks.json
+	@python3 -m bench --only ratios --seconds 4 $(if $(UPDATE),--update)
 	@$(if $(OPTIMIZED),$(MAKE) --no-print-directory hot-paths)
 
-hot-paths: build-hot-paths ## count instructions of the hot paths; fails at 10 % above scripts/bench/benchmarks.json
-	@$(BENCH_PYTHON) -m bench.instructions.hot_paths $(if $(UPDATE),--update)
+hot-paths: build-hot-paths ## count instructions of the hot paths; fails at 10 % above bench/benchmarks.json
+	@python3 -m bench.instructions.hot_paths $(if $(UPDATE),--update)
 
 sim: build-tools ## simulate clusters under faults, for example: make sim SEEDS=0..10000
 	$(TOOLS_BIN) sim --seeds $(SEEDS)

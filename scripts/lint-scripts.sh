@@ -4,8 +4,8 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-python_files=(scripts/bench/{*,*/__init__,harness/{go_load,run},instructions/access_cost}.py
-    scripts/bench/parts/{builds,data,follow,http_api,large_txn,network,regions,release,scaling,scheduling,txn}.py
+python_files=(bench/{*,*/__init__,harness/{go_load,run},instructions/access_cost}.py
+    bench/parts/{builds,data,follow,http_api,large_txn,network,regions,release,scaling,scheduling,txn}.py
     scripts/containers/*.py tests/clients/python/{transactions,transfer,transfer_unknown}.py)
 # mypy checks these separately, because both lists have a module named transfer.
 http_files=(examples/http/*.py tests/http_api/*.py tests/clients/openapi/main.py)
@@ -48,9 +48,9 @@ clang-tidy-22 --quiet --checks='bugprone-*,-bugprone-easily-swappable-parameters
 
 # The client tests use the same cache.
 export GOCACHE=${CARGO_TARGET_DIR:-$venv}/clients/go/cache
-unformatted=$("$(go env GOROOT)/bin/gofmt" -l scripts/bench/load tests/clients/openapi)
+unformatted=$("$(go env GOROOT)/bin/gofmt" -l bench/load tests/clients/openapi)
 [ -z "$unformatted" ] || { echo "run gofmt on: $unformatted" >&2; exit 1; }
-go -C scripts/bench/load vet ./...
+go -C bench/load vet ./...
 cd tests/clients/go
 go vet ./...
 go vet -modfile=../seaweedfs/go.mod -tags=v207 ./txn

@@ -41,7 +41,7 @@ jobs:
     timeout-minutes: 180
     container:
       # The scripts install Debian packages. Instruction counts depend on the compiler, so this
-      # is the one in scripts/bench/benchmarks.json.
+      # is the one in bench/benchmarks.json.
       image: rust:1.100.1-bookworm
       # Tests create namespaces and mounts as root, and killed nodes must be reaped.
       options: --privileged --init --shm-size=2g

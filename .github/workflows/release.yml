@@ -27,7 +27,7 @@ jobs:
       # The training of `make release` needs a newer Go than Debian 12 has.
       - uses: actions/setup-go@v6
         with:
-          go-version-file: scripts/bench/load/go.mod
+          go-version-file: bench/load/go.mod
           cache: false
 
       # For GCC and Python, for the same reason.

@@ -49,7 +49,7 @@ train() {
     rm -rf "$work/counts"
     mkdir "$work/counts"
     env -u GCOV_PREFIX -u GCOV_PREFIX_STRIP LLVM_PROFILE_FILE="$work/counts/%m.profraw" \
-        STRATA_BIN="$work/instrumented-strata/$host/dist/strata" PYTHONPATH=scripts python3 -B -m bench.training 9>&-
+        STRATA_BIN="$work/instrumented-strata/$host/dist/strata" python3 -B -m bench.training 9>&-
     check_counts "$work/counts"
     llvm-profdata merge -o "$work/training/strata.profdata" "$work"/counts/*.profraw
 }
@@ -75,7 +75,7 @@ inputs+=" $source_inputs $(rustc -vV) $(cargo_settings) ${rust_generate_flags[*]
 step "$work/instrumented-strata" "$inputs" strata "$work/instrumented-strata" "$work/instrumented-rocksdb" \
     "${rust_generate_flags[@]}"
 
-inputs+=" $(contents scripts/bench/{training.py,harness/*.py,load})"
+inputs+=" $(contents bench/{training.py,harness/*.py,load})"
 # The counts are the only output outside a step's directory.
 [ -d "$work/counts" ] || rm -f "$work/training/DONE"
 step "$work/training" "$inputs" train

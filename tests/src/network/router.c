@@ -1,5 +1,5 @@
 // Slow, distant and lossy links between network namespaces, without netem. It is used by router.rs
-// and by scripts/bench/parts/network.py.
+// and by bench/parts/network.py.
 //
 // `router COUNT` creates the sites 0 to COUNT - 1, and prints the paths of their namespaces on one
 // line. Site S has the address 10.98.S.1 on a TUN device, which is its only way out. The namespaces

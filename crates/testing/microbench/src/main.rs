@@ -1,6 +1,6 @@
 //! `hot-paths`: runs one hot path a fixed number of times.
 //!
-//! `scripts/bench/instructions/hot_paths.py` runs each path under callgrind and compares the
+//! `bench/instructions/hot_paths.py` runs each path under callgrind and compares the
 //! instructions per operation with those of an earlier commit. Unlike elapsed time, this count
 //! hardly depends on the machine's load, so small regressions are visible.
 //!

@@ -49,7 +49,7 @@ type Prepare = fn(&Path) -> anyhow::Result<Box<dyn HotPath>>;
 
 /// The name, operation count and constructor of one benchmark.
 pub struct PathEntry {
-    /// Name on the command line and in `scripts/bench/benchmarks.json`.
+    /// Name on the command line and in `bench/benchmarks.json`.
     pub name: &'static str,
     /// Number of operations in the measured run. It is fixed, because the cost of an operation
     /// depends on the size of memtables and maps.
@@ -178,7 +178,7 @@ pub static PATHS: [PathEntry; 19] = [
     },
 ];
 
-/// The paths that `scripts/bench/instructions/access_cost.py` compares. They run only on demand,
+/// The paths that `bench/instructions/access_cost.py` compares. They run only on demand,
 /// because their setup creates many users, which is slow.
 pub static ACCESS_PATHS: [PathEntry; 4] = [
     PathEntry {

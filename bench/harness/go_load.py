@@ -38,7 +38,7 @@ METRICS = {
 def program(package: str = "") -> str:
     path = f"{TARGET}/clients/{package or 'load'}-bench"
     subprocess.run(["go", "build", "-buildvcs=false", "-o", path, f"./{package}"], check=True,
-                   cwd=TOP / "scripts/bench/load", stdin=subprocess.DEVNULL,
+                   cwd=TOP / "bench/load", stdin=subprocess.DEVNULL,
                    env=os.environ | {"GOCACHE": f"{TARGET}/clients/go/cache"})
     return path
 

@@ -18,7 +18,7 @@ import time
 import urllib.request
 from http.client import HTTPException
 
-TOP = pathlib.Path(__file__).resolve().parents[3]
+TOP = pathlib.Path(__file__).resolve().parents[2]
 CACHE = pathlib.Path(os.environ.get("STRATA_CACHE", pathlib.Path.home() / ".cache/strata"))
 FAILED_LOGS = CACHE / "failed-bench"
 FAILED_CLUSTERS_MAX = 10

@@ -1,4 +1,4 @@
-"""The part of `make bench-quick`: ratios of speeds, beside those in scripts/bench/benchmarks.json.
+"""The part of `make bench-quick`: ratios of speeds, beside those in bench/benchmarks.json.
 
 Ratios: StrataKV over all its regions, etcd (the faster of asking all its nodes and its leader
 alone) and the no-op server, with 256 clients and short runs. Short runs on a shared machine

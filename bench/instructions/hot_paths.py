@@ -1,12 +1,12 @@
 """Counts the instructions of the hot paths and compares them with an earlier commit's.
 
-    make hot-paths              counts, compares with scripts/bench/benchmarks.json; exit code 1
+    make hot-paths              counts, compares with bench/benchmarks.json; exit code 1
                                 if a path takes more than 10 % more
-    make hot-paths UPDATE=1     counts, and writes scripts/bench/benchmarks.json
-    PYTHONPATH=scripts python3 -m bench.instructions.hot_paths --twice
+    make hot-paths UPDATE=1     counts, and writes bench/benchmarks.json
+    python3 -m bench.instructions.hot_paths --twice
                                 counts everything twice; exit code 1 if two counts of one
                                 build differ by 1 % or more
-    PYTHONPATH=scripts python3 -m bench.instructions.hot_paths --only NAME
+    python3 -m bench.instructions.hot_paths --only NAME
                                 one path; may stand several times
 
 Each path of `hot-paths` (crates/testing/microbench) runs under callgrind, which counts the
@@ -27,7 +27,7 @@ from concurrent.futures import ThreadPoolExecutor
 from bench.harness.clusters import TARGET, TOP, first_line
 
 PROGRAM = f"{TARGET}/run/hot-paths"
-RESULTS = TOP / "scripts" / "bench" / "benchmarks.json"
+RESULTS = TOP / "bench" / "benchmarks.json"
 # The function whose instructions count (crates/testing/microbench/src/main.rs).
 MEASURED = "strata_hot_path_measured"
 # More instructions than this times those before fail.
@@ -82,14 +82,14 @@ def table(rows):
 
 
 def read_results():
-    """All of scripts/bench/benchmarks.json; empty where there is none."""
+    """All of bench/benchmarks.json; empty where there is none."""
     if not RESULTS.exists():
         return {}
     return json.loads(RESULTS.read_text(encoding="utf-8"))
 
 
 def write_part(part, value):
-    """Replaces one part of scripts/bench/benchmarks.json."""
+    """Replaces one part of bench/benchmarks.json."""
     RESULTS.write_text(json.dumps(read_results() | {part: value}, indent=1) + "\n",
                        encoding="utf-8")
 
@@ -184,13 +184,13 @@ def judged(before, now, wrong):
     """The faults `wrong`, or none if the counts before are of other tools. CI always judges."""
     others = [f"{name} {now[name]}" for name in now if before.get(name) != now[name]]
     if before and others and "CI" not in os.environ:
-        print(f"now {', '.join(others)}: the counts are not judged; see scripts/bench/README.md")
+        print(f"now {', '.join(others)}: the counts are not judged; see bench/README.md")
         return []
     return wrong
 
 
 def update(paths):
-    """Counts, and writes scripts/bench/benchmarks.json for later comparisons."""
+    """Counts, and writes bench/benchmarks.json for later comparisons."""
     now = {name: round(found, 1) for name, found in count_all(paths).items()}
     rows, _ = compare(read_results().get("hot_paths", {}).get("instructions", {}), now)
     print("\n".join(table(rows)))

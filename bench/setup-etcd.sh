@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Makes the etcd server that `make bench` compares with, and prints where the binary is.
 #
-# Where Go is on the machine, the release that scripts/bench/etcd/go.mod names is built. Elsewhere Debian's
+# Where Go is on the machine, the release that bench/etcd/go.mod names is built. Elsewhere Debian's
 # package is unpacked, which is years behind: the tables name the version. Both stay below
 # $HOME/.cache/strata/etcd; nothing is installed and no service started. Does nothing where the
 # binary already is.

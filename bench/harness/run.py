@@ -52,7 +52,7 @@ class Run:
 @contextlib.contextmanager
 def prepared(seconds: int, quick: bool, needs_etcd: bool = True) -> Iterator[Run]:
     """A `Run` whose folder is removed at the end, also when the script is stopped."""
-    etcd = first_line(str(TOP / "scripts" / "bench" / "setup-etcd.sh")) if needs_etcd else ""
+    etcd = first_line(str(TOP / "bench" / "setup-etcd.sh")) if needs_etcd else ""
     if needs_etcd and not etcd:
         sys.exit("no etcd to compare with")
     for number in (signal.SIGTERM, signal.SIGINT):
