@@ -6,7 +6,7 @@ cd "$(dirname "$0")/.."
 
 python_files=(bench/{*,*/__init__,harness/{go_load,run},instructions/access_cost}.py
     bench/parts/{builds,data,follow,http_api,large_txn,network,regions,release,scaling,scheduling,txn}.py
-    scripts/containers/*.py tests/clients/python/{transactions,transfer,transfer_unknown}.py)
+    scripts/containers/*.py examples/python/transfer.py tests/clients/python/{transactions,transfer_unknown}.py)
 # mypy checks these separately, because both lists have a module named transfer.
 http_files=(examples/http/*.py tests/http_api/*.py tests/clients/openapi/main.py)
 shell_files=(.ci/run packaging/debian/start-node scripts/{lint-scripts,make-{,cluster-}fixture,nextest,test-tools,time-test}.sh
@@ -48,9 +48,10 @@ clang-tidy-22 --quiet --checks='bugprone-*,-bugprone-easily-swappable-parameters
 
 # The client tests use the same cache.
 export GOCACHE=${CARGO_TARGET_DIR:-$venv}/clients/go/cache
-unformatted=$("$(go env GOROOT)/bin/gofmt" -l bench/load tests/clients/openapi)
+unformatted=$("$(go env GOROOT)/bin/gofmt" -l bench/load examples/go tests/clients/openapi)
 [ -z "$unformatted" ] || { echo "run gofmt on: $unformatted" >&2; exit 1; }
 go -C bench/load vet ./...
+go -C examples/go vet ./...
 cd tests/clients/go
 go vet ./...
 go vet -modfile=../seaweedfs/go.mod -tags=v207 ./txn

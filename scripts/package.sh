@@ -35,7 +35,9 @@ chmod 644 "$root/usr/share/doc/strata/NOTICES"
 put CHANGELOG.md usr/share/doc/strata/changelog
 gzip -9n "$root/usr/share/doc/strata/changelog"
 # Messages name pages by their place in the repository, such as docs/operating.md.
-for page in README.md CHANGELOG.md SECURITY.md docs/*.md docs/*.png docs/*/*.md examples/http/*.{py,conf,cfg}; do put "$page" "usr/share/doc/strata/$page"; done
+for page in README.md CHANGELOG.md SECURITY.md docs/*.md docs/*.png docs/*/*.md examples/*/*.* examples/go/*/main.go; do
+    put "$page" "usr/share/doc/strata/$page"
+done
 # Not under /usr/share/doc, which minimal systems exclude. The symlink keeps the manual's links working.
 for file in monitoring/{alerts.yml,grafana.json}; do put "$file" "usr/share/strata/$file"; done
 ln -s ../../strata/monitoring "$root/usr/share/doc/strata/monitoring"

@@ -115,8 +115,8 @@ async fn tour_commands_print_what_the_page_shows() {
 fn transfer_page_quotes_the_tested_programs() {
     let page = read("docs/transfer.md");
     for (language, path) in [
-        ("go", "tests/clients/go/transfer/main.go"),
-        ("python", "tests/clients/python/transfer.py"),
+        ("go", "examples/go/transfer/main.go"),
+        ("python", "examples/python/transfer.py"),
         ("rust", "crates/client/examples/transfer.rs"),
     ] {
         let [block] = code_blocks(&page, language)[..] else {

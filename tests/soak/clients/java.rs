@@ -5,7 +5,7 @@
 //! The load program always allows 60 s for a whole call. The timeout of each attempt within a call
 //! is also raised, except under `make soak`.
 //!
-//! The programs are in `src/`. `Example.java` is a minimal example.
+//! The programs are in `tests/clients/java/src` and `examples/java`.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -50,6 +50,7 @@ async fn build() -> Option<PathBuf> {
     let sources = std::fs::read_dir(project.with_file_name("src")).unwrap();
     let mut files: Vec<_> = sources.map(|entry| entry.unwrap().path()).collect();
     files.push(project.clone());
+    files.push(project.with_file_name("../../../examples/java/Example.java"));
     files.sort();
     let inputs: Vec<_> = files
         .iter()

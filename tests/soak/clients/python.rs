@@ -1,6 +1,6 @@
 //! Runs two published Python clients against real nodes: `tikv-python`, which implements the
-//! protocol itself, and `tikv-client`, which wraps the Rust client. `example.py` is a minimal
-//! example.
+//! protocol itself, and `tikv-client`, which wraps the Rust client. They also run the programs in
+//! `examples/python`.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -13,6 +13,8 @@ use strata_tests::{
 };
 use txn_steps::{LEFTOVERS_MAX, Steps};
 
+/// The example programs, relative to `tests/clients/python`.
+const EXAMPLES: &str = "../../../examples/python";
 const REGIONS: u64 = 50;
 /// A primary and a secondary key in different regions. They match `MISUSED` in `transactions.py`.
 const MISUSED: [&str; 2] = ["key-0100", "key-1100"];
@@ -70,7 +72,7 @@ async fn python_raw_calls_and_example_return_correct_results() {
             .args(cluster.endpoints());
         ClientProgram::start(name, command)
     };
-    let mut example = start("python-example", "example.py", &[]);
+    let mut example = start("python-example", &format!("{EXAMPLES}/basic.py"), &[]);
     example.wait_for_line("hello").await;
     example.succeeded().await;
     let mut calls = start("tikv-python", "calls.py", &["tikv-python"]);
@@ -273,8 +275,10 @@ async fn python_transfer_pays_once_after_an_unknown_outcome() {
     let command = |program: &str| {
         let mut command = Command::new(&python);
         command.arg("-B").arg(source(program));
+        command.env("PYTHONPATH", source(EXAMPLES));
         command
     };
+    let program = format!("{EXAMPLES}/transfer.py");
     let lossy = command("transfer_unknown.py");
-    transfer::check("python", || command("transfer.py"), lossy).await;
+    transfer::check("python", || command(&program), lossy).await;
 }

@@ -12,6 +12,9 @@ use strata_tests::steps::clients::go::{build, caller, cluster_with, go, progress
 use strata_tests::steps::clients::transfer;
 use strata_tests::{ClientProgram, Cluster, ClusterOptions, Splits, client_dir, has_tools};
 
+/// The module of the example programs, relative to `tests/clients`.
+const EXAMPLES: &str = "../../examples/go";
+
 /// Pairs of a client version and a mode of the test program. The newest client runs with each kind
 /// of region lookup and key encoding. The older client runs only with its defaults.
 const CALLS: [(&str, &str); 4] = [
@@ -95,7 +98,10 @@ async fn go_example_runs() {
     }
     let _lock = ClientProgram::lock("go");
     let (cluster, _splits) = cluster(ClusterOptions::default()).await;
-    let file = source("go").join("example/main.go");
+    let file = source(EXAMPLES)
+        .canonicalize()
+        .unwrap()
+        .join("basic/main.go");
     let text = std::fs::read_to_string(&file).unwrap();
     let (there, here) = ("127.0.0.1:2379", cluster.address(1));
     assert!(text.contains(there), "the example names its cluster");
@@ -105,7 +111,7 @@ async fn go_example_runs() {
     let replace = serde_json::json!({ "Replace": { file.to_str().unwrap(): changed } });
     std::fs::write(&overlay, replace.to_string()).unwrap();
     let flag = format!("-overlay={}", overlay.display());
-    let program = build("go", "example", &[&flag], "./example").await;
+    let program = build(EXAMPLES, "example", &[&flag], "./basic").await;
     let mut example = ClientProgram::start("go-example", Command::new(program));
     assert_eq!(example.wait_for_line("greeting: ").await, "hello");
     example.succeeded().await;
@@ -117,9 +123,12 @@ async fn go_transfer_pays_once_after_an_unknown_outcome() {
         return;
     }
     let _lock = ClientProgram::lock("go");
-    let program = build("go", "transfer", &[], "./transfer").await;
+    let program = build(EXAMPLES, "transfer", &[], "./transfer").await;
     let lossy = client_dir("go").join("transfer-lossy");
-    let mut compile = go("go", &["test", "-c", "-vet=off", "-buildvcs=false", "-o"]);
+    let mut compile = go(
+        EXAMPLES,
+        &["test", "-c", "-vet=off", "-buildvcs=false", "-o"],
+    );
     compile.arg(&lossy).arg("./transfer");
     ClientProgram::run_build("go-build-transfer-lossy", compile).await;
     transfer::check("go", || Command::new(&program), Command::new(lossy)).await;

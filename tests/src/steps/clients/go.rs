@@ -1,4 +1,4 @@
-//! Builds and starts the Go programs in `tests/clients`.
+//! Builds and starts the Go programs in `tests/clients` and `examples`.
 
 use crate::{ClientProgram, Cluster, ClusterOptions, Splits, client_dir, runs_alone};
 use std::path::{Path, PathBuf};
