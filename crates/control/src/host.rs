@@ -57,6 +57,10 @@ pub trait Host: Caller + 'static {
     /// Returns this machine's wall clock, in milliseconds since 1970.
     fn machine_wall_ms(&self) -> u64;
 
+    /// Returns how far the time daemon has moved this machine's clocks by changing their rate, in
+    /// microseconds since any fixed time.
+    fn clock_adjustment_us(&self) -> i64;
+
     /// Returns the wall clock that the store uses. See [`StoreInput::MajorityClock`].
     fn wall_ms(&self) -> u64;
 

@@ -55,6 +55,7 @@ mod records;
 mod reports;
 mod restore;
 mod schedule;
+mod slew;
 mod split;
 mod store_files;
 mod stores;

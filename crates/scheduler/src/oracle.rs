@@ -31,6 +31,7 @@ use strata_proto::stratapb::ClockReading;
 use strata_raftstore::{Now, RegionResponse, RequestBody, WallOffset, wall_offset};
 
 use crate::command::{read_response, reserve_timestamps};
+use crate::slew::Slews;
 
 /// Bits of the logical part.
 const LOGICAL_BITS: u32 = 18;
@@ -171,6 +172,7 @@ pub struct TimestampOracle {
     pub era_id: u64,
     /// The offset of the last recorded clock reading, if it is of this term.
     recorded: Option<WallOffset>,
+    slews: Slews,
     term: u64,
     window_ms: u64,
     /// Physical part of the last timestamp.
@@ -197,6 +199,7 @@ impl TimestampOracle {
         TimestampOracle {
             era_id: 0,
             recorded: None,
+            slews: Slews::default(),
             term,
             window_ms: window_ms.max(1),
             physical_ms: reserved_until_ms,
@@ -213,12 +216,23 @@ impl TimestampOracle {
         Duration::from_millis(self.clock_ms(now).max(self.physical_ms) - now.wall_ms)
     }
 
-    /// Relates the next timestamp to both clocks.
+    /// Handles a sample of how far the time daemon has adjusted the machine's clocks. Returns whether
+    /// a slew must be recorded, which the next request for a timestamp does.
+    pub fn on_clock_adjustment(&mut self, now: Duration, adjustment_us: i64) -> bool {
+        let is_due = self.slews.on_adjustment(now, adjustment_us);
+        if is_due {
+            self.recorded = None;
+        }
+        is_due
+    }
+
+    /// Relates the next timestamp to both clocks. Slews are taken out of the monotonic one, so that
+    /// they appear as jumps of the wall clock.
     #[must_use]
     pub fn reading(&self, now: Now) -> ClockReading {
         ClockReading {
             term: self.term,
-            monotonic_ms: now.monotonic.as_millis() as i64,
+            monotonic_ms: now.monotonic.as_millis() as i64 - self.slews.total_ms(),
             wall_ms: now.wall_ms as i64,
             physical_ms: self.clock_ms(now).max(self.physical_ms) as i64,
             window_ms: self.window_ms as i64,

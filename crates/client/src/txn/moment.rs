@@ -189,7 +189,7 @@ pub fn convert_date(readings: &[ClockReading], date_ms: i64, ahead_ms: i64) -> T
 /// takes each jump out of `ahead_ms`, until it finds the last reading before the date.
 fn locate(readings: &[ClockReading], date_ms: i64, mut ahead_ms: i64) -> (i64, i64) {
     let date_ms = date_ms.clamp(0, PHYSICAL_MAX);
-    let (usual_ms, mut set_back_ms) = ([0, ahead_ms], 0);
+    let (present_ahead_ms, mut set_back_ms) = (ahead_ms, 0);
     // A forward jump can mean that a slow clock was corrected, or that the machine was paused while its
     // clock was right. After a pause, taking the jump out would make the result too early, and lose writes.
     // The date as read on the cluster's own clock is therefore a lower bound.
@@ -211,16 +211,14 @@ fn locate(readings: &[ClockReading], date_ms: i64, mut ahead_ms: i64) -> (i64, i
             (lower_bound, upper_bound) = (None, reading.physical_ms);
         }
         ahead_ms -= jump_ms;
+        set_back_ms = (set_back_ms - jump_ms).max(0);
         // A clock that jumped forward and was later set back was right before both jumps, so earlier dates
-        // are not ambiguous. That shows in `ahead_ms` returning to zero or to its present value.
-        let is_usual = usual_ms
-            .iter()
-            .any(|ms| (ahead_ms - ms).abs() <= SKEW_MS_MAX);
-        set_back_ms = if is_usual {
-            0
-        } else {
-            (set_back_ms - jump_ms).max(0)
-        };
+        // are not ambiguous. That shows in `ahead_ms` returning to zero or to its present value. The
+        // remaining error still counts, because a slew is recorded as several small jumps that add up.
+        let error_ms = ahead_ms.abs().min((ahead_ms - present_ahead_ms).abs());
+        if error_ms <= SKEW_MS_MAX {
+            set_back_ms = set_back_ms.min(error_ms);
+        }
     }
     let physical_ms = found
         .unwrap_or(date_ms + ahead_ms)
@@ -331,6 +329,20 @@ mod tests {
         assert_eq!(
             convert(&corrected_while_stopped, 0, [50, 110]),
             [None, Some(1005)]
+        );
+    }
+
+    #[test]
+    fn small_corrections_add_up() {
+        let slewed = [
+            START,
+            [1, 101, 100, 100],
+            [1, 112, 110, 110],
+            [1, 123, 120, 120],
+        ];
+        assert_eq!(
+            convert(&slewed, 0, [50, 105, 115, 125]),
+            [None, Some(107), Some(116), Some(125)]
         );
     }
 

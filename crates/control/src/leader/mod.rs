@@ -208,6 +208,19 @@ impl Leader {
         self.oracle.lock().ahead(self.clocks())
     }
 
+    /// Records a slew of the clock in the background. Otherwise, an idle leader would forget it in a
+    /// restart or failover.
+    fn record_slew(self: &Arc<Self>) {
+        let (host, this) = (&self.context.host, self.clone());
+        let (now, adjustment_us) = (host.now(), host.clock_adjustment_us());
+        if self.oracle.lock().on_clock_adjustment(now, adjustment_us) {
+            host.spawn(Box::pin(async move {
+                // After a failure, the next timestamp records the slew.
+                let _ = this.timestamps(&mut TimestampRound::default(), 1).await;
+            }));
+        }
+    }
+
     /// Raises the timestamp mark in the background, if it is due.
     fn extend_timestamps(self: &Arc<Self>) {
         let Some(command) = self.oracle.lock().extension(self.clocks()) else {

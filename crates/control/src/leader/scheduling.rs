@@ -72,6 +72,7 @@ impl Leader {
         let (system, known) = ((*system.region).clone(), context.cluster.decisions());
         self.check_files();
         self.check_quotas();
+        self.record_slew();
         self.extend_timestamps();
         let absences = context.health.absences();
         let mut state = self.state.lock();

@@ -42,7 +42,7 @@ use crate::rpc::forwarding::{call_error, forwarding};
 use crate::rpc::store_call;
 use crate::security::Callers;
 use crate::transport::RaftTransport;
-use crate::wall_clock::wall_clock_ms;
+use crate::wall_clock::{clock_adjustment_us, wall_clock_ms};
 
 /// The beginning of the error of a probe that has connected, but received no incarnation. A joining
 /// node learns from it that its name resolves, so waiting would not help.
@@ -132,6 +132,10 @@ impl Caller for NodeHost {
 impl Host for NodeHost {
     fn machine_wall_ms(&self) -> u64 {
         wall_clock_ms()
+    }
+
+    fn clock_adjustment_us(&self) -> i64 {
+        clock_adjustment_us()
     }
 
     fn wall_ms(&self) -> u64 {

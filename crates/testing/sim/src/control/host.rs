@@ -131,6 +131,10 @@ impl Host for SimHost {
         self.port.clocks().machine_wall_ms
     }
 
+    fn clock_adjustment_us(&self) -> i64 {
+        self.port.clocks().slewed_us
+    }
+
     fn wall_ms(&self) -> u64 {
         self.port.clocks().wall_ms
     }

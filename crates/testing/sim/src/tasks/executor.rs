@@ -77,6 +77,7 @@ struct Shared {
 pub(crate) struct Clocks {
     monotonic: Duration,
     pub machine_wall_ms: u64,
+    pub slewed_us: i64,
     /// The wall-clock time that the store uses. If its machine's clock is wrong, the store may use
     /// the time of the majority of stores instead.
     pub wall_ms: u64,
@@ -267,6 +268,7 @@ impl Cluster {
         Clocks {
             monotonic: used.monotonic,
             machine_wall_ms: store.clock.now(self.now()).wall_ms,
+            slewed_us: store.clock.slewed_us(self.now()),
             wall_ms: used.wall_ms,
         }
     }

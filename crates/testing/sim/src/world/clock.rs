@@ -2,7 +2,8 @@
 //!
 //! Simulation time orders the events. Only the simulator and its checkers read it. A store has a
 //! monotonic clock, which may run fast or slow, and a wall clock, which may be wrong and may be
-//! stepped. The monotonic clock continues while the store is down, as CLOCK_BOOTTIME does.
+//! stepped. The monotonic clock continues while the store is down, as CLOCK_BOOTTIME does. A slew
+//! changes the rate of both clocks, as a time daemon does on Linux.
 //!
 //! Invariant: a store's monotonic clock never goes backward, even when its rate changes.
 
@@ -25,6 +26,10 @@ pub struct StoreClock {
     since: (Duration, Duration),
     /// Offset of the wall clock in milliseconds, positive if it is ahead.
     wall_offset_ms: i64,
+    /// Microseconds that the slew adds to both clocks per second of simulation time.
+    slew_rate: i64,
+    /// The simulation time at which the slew was last set, and the microseconds added until then.
+    slew_since: (Duration, i64),
 }
 
 impl StoreClock {
@@ -36,6 +41,8 @@ impl StoreClock {
             rate: RATE_ONE,
             since: (Duration::ZERO, start),
             wall_offset_ms,
+            slew_rate: 0,
+            slew_since: (Duration::ZERO, 0),
         }
     }
 
@@ -50,8 +57,21 @@ impl StoreClock {
             "the rate of a clock is set for {now:?} after {:?}",
             self.since.0
         );
-        self.since = (now, self.monotonic(now));
+        self.since = (now, self.unslewed(now));
         self.rate = rate;
+    }
+
+    /// Speeds up both clocks by `rate` microseconds per second, or slows them down if it is negative.
+    pub fn set_slew(&mut self, now: Duration, rate: i64) {
+        self.slew_since = (now, self.slewed_us(now));
+        self.slew_rate = rate;
+    }
+
+    /// Returns how many microseconds all slews have added to the clocks.
+    #[must_use]
+    pub fn slewed_us(&self, now: Duration) -> i64 {
+        let passed_us = now.saturating_sub(self.slew_since.0).as_micros() as i64;
+        self.slew_since.1 + passed_us * self.slew_rate / RATE_ONE as i64
     }
 
     /// Steps the wall clock.
@@ -67,6 +87,11 @@ impl StoreClock {
     /// Returns the store's monotonic time at the given simulation time.
     #[must_use]
     pub fn monotonic(&self, now: Duration) -> Duration {
+        let nanos = self.unslewed(now).as_nanos();
+        nanoseconds(nanos.saturating_add_signed(i128::from(self.slewed_us(now)) * 1000))
+    }
+
+    fn unslewed(&self, now: Duration) -> Duration {
         let passed = now.saturating_sub(self.since.0).as_nanos();
         self.since.1 + nanoseconds(passed * u128::from(self.rate) / u128::from(RATE_ONE))
     }
@@ -75,13 +100,15 @@ impl StoreClock {
     /// time.
     #[must_use]
     pub fn true_length(&self, local: Duration) -> Duration {
-        nanoseconds(local.as_nanos() * u128::from(RATE_ONE) / u128::from(self.rate))
+        let rate = self.rate.saturating_add_signed(self.slew_rate);
+        nanoseconds(local.as_nanos() * u128::from(RATE_ONE) / u128::from(rate))
     }
 
     /// Reads both clocks at the given simulation time.
     #[must_use]
     pub fn now(&self, now: Duration) -> Now {
-        let wall_ms = WALL_START_MS + now.as_millis() as u64;
+        let slewed_us = (now.as_micros() as u64).saturating_add_signed(self.slewed_us(now));
+        let wall_ms = WALL_START_MS + slewed_us / 1000;
         Now {
             monotonic: self.monotonic(now),
             wall_ms: wall_ms.saturating_add_signed(self.wall_offset_ms),

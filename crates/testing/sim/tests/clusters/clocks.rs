@@ -1,4 +1,6 @@
-//! Locks and dates, measured in true time, while a clock jumps and region 1 changes its leader.
+//! Locks and dates, measured in true time, while a clock jumps or is slewed, and region 1 changes its leader.
+
+use std::time::Duration;
 
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
@@ -16,6 +18,8 @@ use crate::common::{SECOND, ms, seeds_or};
 /// Errors just within the tolerance, just beyond the grace period, and far beyond it.
 const ERRORS_MS: [i64; 7] = [0, 490, -490, 2_500, 30_000, -30_000, 3_600_000];
 const STEPS: usize = 8;
+/// The rate at which chrony corrects a clock, in microseconds per second.
+const CHRONY_RATE: i64 = 83_333;
 
 struct World {
     cluster: Cluster,
@@ -58,6 +62,25 @@ impl World {
             it.leader_of(SYSTEM_REGION_ID)
                 .is_some_and(|new| new != leader)
         }));
+    }
+
+    /// Slews the clocks of these stores for some time.
+    fn slew(&mut self, ids: &[u64], rate: i64, time: Duration) {
+        for (rate, time) in [(rate, time), (0, 3 * SECOND)] {
+            let now = self.cluster.now();
+            for id in ids {
+                self.cluster.store_mut(*id).clock.set_slew(now, rate);
+            }
+            self.cluster.run_for(time);
+        }
+    }
+
+    /// Makes all clocks fast. The leader then changes, so that no reading shows since when they are.
+    fn make_fast(&mut self, error_ms: i64) {
+        (1..=3).for_each(|id| self.cluster.store_mut(id).clock.set_wall_offset(error_ms));
+        self.cluster.run_for(3 * SECOND);
+        self.disturb(&[error_ms]);
+        self.cluster.run_for(5 * SECOND);
     }
 
     fn acquire(&mut self, owner: usize) -> Result<u64, LockError> {
@@ -177,4 +200,40 @@ fn date_is_refused_only_while_all_clocks_were_fast() {
         dates.map(|date| world.check_date(date)),
         [true, false, true]
     );
+}
+
+#[test]
+fn date_is_converted_or_refused_after_all_clocks_were_slewed_back() {
+    for (error_ms, is_converted) in [(1_500, true), (3_000, false)] {
+        let mut world = World::new(0);
+        world.make_fast(error_ms);
+        let earlier = world.note_date(error_ms);
+        world.slew(&[1, 2, 3], -CHRONY_RATE, ms(12 * error_ms as u64));
+        // The next leader knows of the slew only from the record.
+        world.disturb(&[error_ms]);
+        let later = world.note_date(0);
+        assert_eq!(world.check_date(earlier), is_converted, "{error_ms}");
+        assert!(world.check_date(later), "{error_ms}");
+    }
+}
+
+/// The leader's monotonic clock is slewed too, so the majority's time seems to move the other way.
+#[test]
+fn slewing_the_outvoted_clock_of_the_leader_refuses_no_date() {
+    for sign in [-1, 1] {
+        let mut world = World::new(0);
+        world.disturb(&[0]);
+        if world.cluster.leader_of(SYSTEM_REGION_ID) != Some(1) {
+            world.disturb(&[0]);
+        }
+        world
+            .cluster
+            .store_mut(1)
+            .clock
+            .set_wall_offset(sign * 4_000);
+        world.cluster.run_for(5 * SECOND);
+        let date = world.note_date(0);
+        world.slew(&[1], -sign * CHRONY_RATE, 48 * SECOND);
+        assert!(world.check_date(date), "{sign}");
+    }
 }
