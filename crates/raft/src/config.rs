@@ -52,7 +52,8 @@ pub struct Config {
     /// setting also makes followers withhold their votes while the leader is alive. Required for
     /// leases. Default true.
     pub check_quorum: bool,
-    /// Whether a replica runs a pre-vote before it increments its term. Default true.
+    /// Whether a replica runs a pre-vote before it increments its term. Without it, a voter that syncs
+    /// far more slowly than the candidate may always vote too late. Default true.
     pub pre_vote: bool,
     /// Whether to piggyback the commit index on the next append or heartbeat instead of sending a
     /// separate message. Followers then apply entries up to `heartbeat_ticks` later. A follower

@@ -11,6 +11,13 @@ use crate::progress::Progress;
 use crate::quorum::VoteResult;
 use crate::types::{Index, PeerId};
 
+/// What a replica asks the voters for. A candidate that has timed out counts both kinds at once.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Ballot {
+    PreVote,
+    Vote,
+}
+
 /// Tracks a group's members, their votes in an election, and their replication progress.
 #[derive(Debug)]
 pub(crate) struct Tracker {
@@ -18,7 +25,8 @@ pub(crate) struct Tracker {
     /// Each member's progress, sorted by ID. Groups are small, so searching a vector is cheaper
     /// than a map lookup.
     progress: Vec<(PeerId, Progress)>,
-    votes: BTreeMap<PeerId, bool>,
+    /// Whether each voter has granted its vote, indexed by [`Ballot`].
+    votes: [BTreeMap<PeerId, bool>; 2],
     max_inflight_messages: usize,
 }
 
@@ -27,7 +35,7 @@ impl Tracker {
         Self {
             membership,
             progress: Vec::new(),
-            votes: BTreeMap::new(),
+            votes: Default::default(),
             max_inflight_messages,
         }
     }
@@ -143,14 +151,15 @@ impl Tracker {
     }
 
     /// Returns the votes of the current election, by voter, and forgets them.
-    pub fn take_votes(&mut self) -> BTreeMap<PeerId, bool> {
-        std::mem::take(&mut self.votes)
+    pub fn take_votes(&mut self, ballot: Ballot) -> BTreeMap<PeerId, bool> {
+        std::mem::take(&mut self.votes[ballot as usize])
     }
 
     /// Records a vote and returns the election result so far. Only a peer's first vote counts.
-    pub fn record_vote(&mut self, id: PeerId, granted: bool) -> VoteResult {
-        self.votes.entry(id).or_insert(granted);
-        let vote = |id| self.votes.get(&id).copied();
+    pub fn record_vote(&mut self, ballot: Ballot, id: PeerId, granted: bool) -> VoteResult {
+        let votes = &mut self.votes[ballot as usize];
+        votes.entry(id).or_insert(granted);
+        let vote = |id| votes.get(&id).copied();
         self.membership.voters.vote_result(vote)
     }
 }

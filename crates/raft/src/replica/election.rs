@@ -21,11 +21,15 @@
 //! change removed, and they reject the requests if their logs are longer. The candidate can learn
 //! that the change is committed only from those voters' responses.
 //!
-//! A candidate votes for itself, and must sync that vote before it sends its vote requests. Each
-//! voter then syncs its own vote. An election thus takes two syncs in sequence, which on a slow
-//! disk may exceed the election timeout. While there is no leader, the timeout is therefore
-//! extended by twice the time that the local vote took to sync. If a vote response still arrives
-//! too late, its latency is added as well. The two lease rules above still apply.
+//! A candidate must sync its own vote before it sends its requests, and each voter then syncs its
+//! vote. On a slow disk, either sync may outlast the election timeout. If every timeout began a new
+//! term, all votes would arrive too late, forever. Three rules let an election take as long as it needs:
+//! * While a replica syncs its vote, it neither campaigns nor responds to pre-votes. If the group needs
+//!   that replica, no later term can begin.
+//! * A candidate that times out stays a candidate during its next pre-vote, so late votes still elect it.
+//! * A replica's timeout is extended by twice the time that its own vote took to sync. Otherwise, two
+//!   rival candidates would begin a later term while a third replica, as slow as they are, decides
+//!   between them.
 
 use std::time::Duration;
 
@@ -37,11 +41,11 @@ use super::{CAMPAIGN_TRANSFER, Replica};
 use crate::error::Error;
 use crate::quorum::VoteResult;
 use crate::storage::Storage;
-use crate::types::{EntryId, NO_PEER, Role, Term};
+use crate::tracker::Ballot;
+use crate::types::{EntryId, NO_PEER, Role};
 
-/// Limits how much slow disks can extend the election timeout, as a multiple of
-/// `election_ticks_max`. The limit applies separately to a slow vote sync and to a late vote
-/// response.
+/// Limits how much a slow vote sync can extend the election timeout, as a multiple of
+/// `election_ticks_max`.
 const SLOW_DISK_TIMEOUTS: usize = 16;
 
 impl<S: Storage> Replica<S> {
@@ -68,28 +72,8 @@ impl<S: Storage> Replica<S> {
 
     /// Returns the number of ticks without a leader after which this replica campaigns.
     pub(super) fn campaign_timeout(&self) -> usize {
-        let disks = (2 * self.vote_sync_ticks).min(self.extra_ticks_max());
-        self.election_timeout + disks + self.late_ticks
-    }
-
-    /// Returns the maximum number of ticks by which a slow vote sync can extend the election
-    /// timeout. A late vote response can extend it by the same amount.
-    fn extra_ticks_max(&self) -> usize {
-        SLOW_DISK_TIMEOUTS * self.config.election_ticks_max
-    }
-
-    /// Handles a vote response that arrived after the next campaign had started. Its latency is
-    /// added to the timeout of later campaigns.
-    pub(super) fn on_late_vote(&mut self, term: Term) {
-        let campaign = self.campaigns.iter().find(|(of, _)| *of == term);
-        if let Some((_, at)) = campaign
-            && matches!(self.role, Role::PreCandidate | Role::Candidate)
-        {
-            let tick = self.config.election_timeout / self.config.election_ticks as u32;
-            let took = self.now.saturating_sub(*at).as_nanos() / tick.as_nanos().max(1);
-            let ticks = usize::try_from(took).unwrap_or(usize::MAX);
-            self.late_ticks = self.late_ticks.max(ticks.min(self.extra_ticks_max()));
-        }
+        let extra_max = SLOW_DISK_TIMEOUTS * self.config.election_ticks_max;
+        self.election_timeout + (2 * self.vote_sync_ticks).min(extra_max)
     }
 
     /// Campaigns at the driver's request.
@@ -144,9 +128,14 @@ impl<S: Storage> Replica<S> {
     }
 
     fn start_pre_vote(&mut self) {
-        self.reset(self.term);
-        self.role = Role::PreCandidate;
-        if self.tracker.record_vote(self.id, true) == VoteResult::Won {
+        if self.role == Role::Candidate {
+            self.restart_election_timer();
+        } else {
+            self.reset(self.term);
+            self.role = Role::PreCandidate;
+        }
+        self.tracker.take_votes(Ballot::PreVote);
+        if self.tracker.record_vote(Ballot::PreVote, self.id, true) == VoteResult::Won {
             return self.start_election(false);
         }
         self.request_votes(MessageType::MsgRequestPreVote, false);
@@ -155,10 +144,9 @@ impl<S: Storage> Replica<S> {
     pub(super) fn start_election(&mut self, transfer: bool) {
         self.check_may_vote();
         self.reset(self.term + 1);
-        self.campaigns = [(self.term, self.now), self.campaigns[0]];
         self.role = Role::Candidate;
         self.vote = self.id;
-        if self.tracker.record_vote(self.id, true) == VoteResult::Won {
+        if self.tracker.record_vote(Ballot::Vote, self.id, true) == VoteResult::Won {
             // This replica is the only voter. Its messages to learners wait until its vote is
             // synced.
             return self.become_leader();
@@ -218,6 +206,9 @@ impl<S: Storage> Replica<S> {
     /// Handles a vote or pre-vote request for the current term, or a pre-vote for a later term.
     pub(super) fn on_vote_request(&mut self, message: &Message, msg_type: MessageType) {
         let pre_vote = msg_type == MessageType::MsgRequestPreVote;
+        if pre_vote && self.vote != NO_PEER && self.awaits_vote_sync() {
+            return;
+        }
         let free = self.vote == message.from
             || (self.vote == NO_PEER && self.leader.is_none())
             || (pre_vote && message.term > self.term);
@@ -225,15 +216,7 @@ impl<S: Storage> Replica<S> {
             term: message.log_term,
             index: message.index,
         };
-        let is_up_to_date = self.log.is_up_to_date(last);
-        if !is_up_to_date && self.role != Role::Candidate {
-            // This replica's log is newer than the candidate's, so this replica should campaign
-            // soon. Remove the ticks that late vote responses added to the election timeout. The
-            // extra ticks are meant for slow disks, but those responses may have been late only
-            // because a process was paused.
-            self.late_ticks = 0;
-        }
-        let granted = free && is_up_to_date;
+        let granted = free && self.log.is_up_to_date(last);
         let response = if pre_vote {
             MessageType::MsgRequestPreVoteResponse
         } else {
@@ -271,7 +254,7 @@ impl<S: Storage> Replica<S> {
         let pre_vote = msg_type == MessageType::MsgRequestPreVoteResponse;
         let expected = match self.role {
             Role::PreCandidate => pre_vote,
-            Role::Candidate => !pre_vote,
+            Role::Candidate => true,
             Role::Follower | Role::Leader => false,
         };
         // A granted pre-vote carries the requested term, which is the candidate's term plus one.
@@ -284,7 +267,15 @@ impl<S: Storage> Replica<S> {
         if !expected || term != Some(self.term) {
             return;
         }
-        match self.tracker.record_vote(message.from, !message.reject) {
+        let ballot = if pre_vote {
+            Ballot::PreVote
+        } else {
+            Ballot::Vote
+        };
+        match self
+            .tracker
+            .record_vote(ballot, message.from, !message.reject)
+        {
             VoteResult::Pending => {}
             VoteResult::Lost => self.become_follower(self.term, None),
             VoteResult::Won if pre_vote => self.start_election(false),

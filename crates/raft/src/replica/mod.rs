@@ -36,7 +36,7 @@ use crate::read_queue::ReadQueue;
 use crate::rounds::Rounds;
 use crate::status::Counts;
 use crate::storage::Storage;
-use crate::tracker::Tracker;
+use crate::tracker::{Ballot, Tracker};
 use crate::types::{Index, NO_PEER, PeerId, ReadState, Role, SoftState, Term, entry_bytes};
 
 /// Context that marks a vote request as part of a leader transfer. The leader released its lease
@@ -70,12 +70,6 @@ pub(crate) struct Replica<S> {
     /// Number of ticks that it took to sync this replica's vote. It extends the election timeout,
     /// because the other voters' disks may be just as slow.
     vote_sync_ticks: usize,
-    /// Latency in ticks of a vote response that arrived too late for its campaign. It extends the
-    /// next election timeout.
-    late_ticks: usize,
-    /// Term and start time of this replica's last two campaigns, latest first. They are used to
-    /// measure the latency of late vote responses.
-    campaigns: [(Term, Duration); 2],
     /// The seed for the random election timeouts, and the current position in the random stream.
     /// The generator itself is not stored, because it is rarely needed and would add 320 bytes to
     /// every replica.
@@ -162,8 +156,6 @@ impl<S: Storage> Replica<S> {
             heartbeat_elapsed: 0,
             election_timeout: 0,
             vote_sync_ticks: 0,
-            late_ticks: 0,
-            campaigns: [(0, Duration::ZERO); 2],
             seed,
             random_position: 0,
             term_start: 0,
@@ -180,7 +172,7 @@ impl<S: Storage> Replica<S> {
             messages_after_sync: Vec::new(),
             read_states: Vec::new(),
         };
-        replica.draw_election_timeout();
+        replica.restart_election_timer();
         Ok(replica)
     }
 
@@ -254,7 +246,10 @@ impl<S: Storage> Replica<S> {
         }
     }
 
-    fn draw_election_timeout(&mut self) {
+    /// Starts the election timer again, with a new random timeout.
+    fn restart_election_timer(&mut self) {
+        self.election_elapsed = 0;
+        self.vote_sync_ticks = 0;
         let range = self.config.election_ticks..self.config.election_ticks_max;
         let mut random = ChaCha8Rng::seed_from_u64(self.seed);
         random.set_word_pos(self.random_position.into());
@@ -271,11 +266,10 @@ impl<S: Storage> Replica<S> {
             self.timeout_now_sent = false;
         }
         self.leader = None;
-        self.election_elapsed = 0;
-        self.vote_sync_ticks = 0;
         self.heartbeat_elapsed = 0;
-        self.draw_election_timeout();
-        self.tracker.take_votes();
+        self.restart_election_timer();
+        self.tracker.take_votes(Ballot::PreVote);
+        self.tracker.take_votes(Ballot::Vote);
         self.tracker.stop_progress();
         self.transferee = None;
         self.rounds.clear();
@@ -289,9 +283,6 @@ impl<S: Storage> Replica<S> {
         self.reset(term);
         self.role = Role::Follower;
         self.leader = leader;
-        if leader.is_some() {
-            self.late_ticks = 0;
-        }
     }
 
     /// Becomes leader and appends an empty entry of its term, so that entries of earlier terms can
@@ -315,9 +306,8 @@ impl<S: Storage> Replica<S> {
             self.tracker.membership().voters,
             self.log.applied()
         );
-        let votes = self.tracker.take_votes();
+        let votes = self.tracker.take_votes(Ballot::Vote);
         self.reset(self.term);
-        self.late_ticks = 0;
         self.role = Role::Leader;
         self.leader = Some(self.id);
         let last = self.log.last_index();

@@ -185,9 +185,6 @@ impl<S: Storage> Replica<S> {
             if planted!(LateTimeoutNow) && msg_type == MessageType::MsgTimeoutNow {
                 return Ok(true);
             }
-            if msg_type == MessageType::MsgRequestVoteResponse {
-                self.on_late_vote(message.term);
-            }
             self.respond_to_lower_term(message, msg_type);
             return Ok(false);
         }
@@ -247,9 +244,9 @@ impl<S: Storage> Replica<S> {
         match self.role {
             Role::Follower => {
                 self.leader = Some(message.from);
-                // Slow votes may have extended the election timeout during the last election. Reset
+                // A slow vote may have extended the election timeout during the last election. Reset
                 // the timeout now that a leader is known.
-                (self.vote_sync_ticks, self.late_ticks) = (0, 0);
+                self.vote_sync_ticks = 0;
             }
             Role::PreCandidate | Role::Candidate => {
                 self.become_follower(self.term, Some(message.from));

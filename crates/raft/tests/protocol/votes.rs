@@ -1,7 +1,5 @@
 //! How each role handles votes, higher terms and heartbeats. Ported from TinyKV 2A.
 
-use std::time::Duration;
-
 use strata_proto::eraftpb::{Message, MessageType};
 use strata_raft::{Config, Error, Index, PeerId, Role, Term};
 
@@ -304,44 +302,37 @@ fn recv_msg_beat_from_a_peer_is_refused() {
     }
 }
 
-/// A replica normally extends its next election timeout if vote responses arrive late, because that
-/// suggests a slow disk. However, responses also seem late after the process was paused, and the
-/// group may need this replica as its leader. The replica therefore returns to the normal timeout
-/// when a candidate with a shorter log requests its vote.
-#[test]
-fn replica_with_the_longest_log_campaigns_promptly_when_resumed_from_a_pause() {
-    let disk = disk_at(&[1, 2, 3], 1, 0, &[1, 1], 0);
-    let pre_vote = true;
-    let mut node = Node::new(
-        Config {
-            pre_vote,
-            ..config(1)
-        },
-        disk,
-    );
-    let ticks_to_campaign = |node: &mut Node| {
-        (1..1_000).find(|_| {
+/// Returns a candidate of term 2 that has timed out three times, and asked for pre-votes each time.
+fn waiting_candidate() -> Node {
+    let mut node = checked(1, true).unwrap();
+    node.campaign();
+    node.step(message(MessageType::MsgRequestPreVoteResponse, 2, 1, 2));
+    node.sent();
+    for _ in 0..3 {
+        let has_asked = (1..2 * ELECTION_TICKS).any(|_| {
             node.tick();
             !node.sent_of(MessageType::MsgRequestPreVote).is_empty()
-        })
-    };
-    // Run two campaigns. Each passes the pre-vote, but times out before any vote arrives.
-    for _ in 0..2 {
-        ticks_to_campaign(&mut node);
-        let term = node.term() + 1;
-        node.step(message(MessageType::MsgRequestPreVoteResponse, 2, 1, term));
-        assert_eq!((node.role(), node.term()), (Role::Candidate, term));
+        });
+        assert!(has_asked, "waiting for votes must not extend the timeout");
     }
-    ticks_to_campaign(&mut node);
-    let first = node.term() - 1;
-    node.pass(Duration::from_secs(30));
-    node.step(message(MessageType::MsgRequestVoteResponse, 2, 1, first));
-    let shorter = Message {
-        log_term: 1,
-        index: 1,
-        ..message(MessageType::MsgRequestPreVote, 3, 1, node.term() + 1)
-    };
-    node.step(shorter);
-    let waited = ticks_to_campaign(&mut node).unwrap();
-    assert!(waited < 2 * ELECTION_TICKS, "{waited} ticks");
+    assert_eq!((node.role(), node.term()), (Role::Candidate, 2));
+    node
+}
+
+#[test]
+fn late_vote_elects_a_candidate_that_has_timed_out() {
+    let mut node = waiting_candidate();
+    node.step(message(MessageType::MsgRequestVoteResponse, 2, 1, 2));
+    assert_eq!((node.role(), node.term()), (Role::Leader, 2));
+}
+
+/// If the votes were lost, a pre-vote begins the next term. It never counts as a vote.
+#[test]
+fn candidate_that_has_timed_out_begins_the_next_term_after_a_pre_vote() {
+    let mut node = waiting_candidate();
+    node.step(message(MessageType::MsgRequestPreVoteResponse, 2, 1, 2));
+    assert_eq!((node.role(), node.term()), (Role::Candidate, 2));
+    node.step(message(MessageType::MsgRequestPreVoteResponse, 2, 1, 3));
+    node.step(message(MessageType::MsgRequestVoteResponse, 2, 1, 2));
+    assert_eq!((node.role(), node.term()), (Role::Candidate, 3));
 }

@@ -41,6 +41,7 @@ mod runners;
 mod scheduling;
 mod sessions;
 mod sleep;
+mod slow_elections;
 mod slow_flushes;
 mod snapshots;
 mod space;
