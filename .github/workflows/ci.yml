@@ -45,6 +45,9 @@ jobs:
       image: rust:1.100.1-bookworm
       # Tests create namespaces and mounts as root, and killed nodes must be reaped.
       options: --privileged --init --shm-size=2g
+      # The container's own files are on an overlay, but tests need temporary files on a disk.
+      volumes:
+        - /tmp
     steps:
       - uses: actions/checkout@v5
         with:
