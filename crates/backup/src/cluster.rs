@@ -15,6 +15,16 @@ use crate::{Error, Result, Space};
 /// Delay before a call to the scheduler is retried.
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
+/// Formats a timestamp for a printed command. Any other cluster refuses its version. But keys may
+/// already be written, so if the cluster does not respond now, the user must still get the timestamp.
+pub async fn printed_version(client: &TxnClient, timestamp: u64) -> String {
+    let at = Timestamp::from_version(timestamp);
+    match client.history(at).await {
+        Ok(history) => history.version(at).to_string(),
+        Err(_) => timestamp.to_string(),
+    }
+}
+
 /// Clients of one cluster.
 #[derive(Clone)]
 pub(crate) struct Cluster {

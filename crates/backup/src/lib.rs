@@ -42,7 +42,7 @@ mod restore;
 pub mod salvage;
 mod space;
 
-pub use cluster::spaces_with_data;
+pub use cluster::{printed_version, spaces_with_data};
 pub use create::{CreateOptions, create};
 pub use erasures::await_end_of_erasures;
 pub use error::{Error, Result};

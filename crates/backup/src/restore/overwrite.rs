@@ -26,7 +26,7 @@ use super::quotas::QuotaUsage;
 use super::source::join;
 use super::{Added, RestoreOptions, access, check_mode, unfinished, warn_if_behind};
 use crate::archive::{Reader, Summary};
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, printed_version};
 use crate::erasures::TxnRanges;
 use crate::hold::Hold;
 use crate::pace::Pace;
@@ -201,7 +201,9 @@ pub(super) async fn overwrite_from(
     let first = marker.blocks_done();
     if first != now {
         progress.note(&format!(
-            "resuming: the first run began at timestamp {first}, and this one at {now}"
+            "resuming: the first run began at version {}, and this one at {}",
+            printed_version(&cluster.txn, first).await,
+            printed_version(&cluster.txn, now).await
         ));
     }
     let undo_timestamp = if run == Run::Undo { now } else { first };
@@ -211,11 +213,12 @@ pub(super) async fn overwrite_from(
         }
         access::change_keyspaces(&cluster, &keyspaces.before, progress).await?;
         let had_undo = can_undo(&cluster, &part, undo_timestamp, progress).await?;
-        // Tell the user at which timestamp the overwritten keys can still be read. An undo prints
-        // that timestamp with its result, so a person would read it twice.
+        // Tell the user at which version the overwritten keys can still be read. An undo prints
+        // that version with its result, so a person would read it twice.
         if had_undo {
             let line = format!(
-                "overwriting: within gc.life-time, --at {undo_timestamp} reads the transactional keys as they were before"
+                "overwriting: within gc.life-time, --at {} reads the transactional keys as they were before",
+                printed_version(&cluster.txn, undo_timestamp).await
             );
             match run {
                 Run::Undo => progress.note_for_script(&line),

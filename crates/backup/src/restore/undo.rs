@@ -11,7 +11,7 @@ use super::marker::{command_hash, id_of, incomplete_restores};
 use super::overwrite::{Run, overwrite_from};
 use super::{Overwritten, RestoreOptions};
 use crate::archive::ArchiveError;
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, printed_version};
 use crate::hold::Hold;
 use crate::repository::date;
 use crate::{CreateOptions, Error, Progress, Result, Selection, Time, create};
@@ -115,8 +115,9 @@ pub async fn undo(
             return Ok(planned);
         }
         options.progress.note_for_script(&format!(
-            "returning to {}: to repeat or resume this undo, use --to {timestamp}",
-            date(timestamp)
+            "returning to {}: to repeat or resume this undo, use --to {}",
+            date(timestamp),
+            printed_version(&cluster.txn, timestamp).await
         ));
         // The ID names the holds of a run, whose releases may still be in flight.
         options.run_id = !run_id;

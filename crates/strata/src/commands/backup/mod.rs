@@ -17,7 +17,7 @@ use strata_backup::archive::{self, Summary};
 use strata_backup::repository::Repository;
 use strata_backup::salvage::Directories;
 use strata_backup::{CreateOptions, Error, Progress, Selection};
-use strata_client::{Options, RawClient, Timestamp, TxnClient};
+use strata_client::{Options, RawClient, TxnClient};
 
 use crate::args::{BackupCommand, Global, RestoreArgs, ScopeArgs};
 use crate::exit::{Context, Failure, Outcome};
@@ -163,14 +163,9 @@ fn selection(global: &Global, scope: ScopeArgs) -> Result<Selection, Failure> {
     })
 }
 
-/// Formats a timestamp for a printed command. Any other cluster refuses its version. But the keys are
-/// already written, so if the cluster does not respond now, the user must still get the timestamp.
+/// Formats a timestamp for a printed command, if there is one.
 async fn printed_version(client: &TxnClient, timestamp: Option<u64>) -> Option<String> {
-    let timestamp = Timestamp::from_version(timestamp?);
-    Some(match client.history(timestamp).await {
-        Ok(history) => history.version(timestamp).to_string(),
-        Err(_) => timestamp.version().to_string(),
-    })
+    Some(strata_backup::printed_version(client, timestamp?).await)
 }
 
 fn random_id() -> io::Result<u64> {

@@ -254,11 +254,12 @@ async fn restore_users(
 }
 
 pub(super) async fn abandon(global: &Global, wanted: Option<u64>) -> Outcome {
+    let client = connect(global).await?;
     let Some(Abandoned {
         id,
         timestamp,
         first_timestamp,
-    }) = strata_backup::abandon(&connect(global).await?, wanted).await?
+    }) = strata_backup::abandon(&client, wanted).await?
     else {
         let which = if wanted.is_some() {
             " with that ID"
@@ -268,6 +269,8 @@ pub(super) async fn abandon(global: &Global, wanted: Option<u64>) -> Outcome {
         return Err(Failure::No(format!("no restore{which} is incomplete")));
     };
     let id = format!("{id:016x}");
+    let txn = strata_client::TxnClient::new(client.scheduler().clone());
+    let first = super::printed_version(&txn, first_timestamp).await;
     output::print(
         global.format,
         &json!({ "archive_id": id, "timestamp": timestamp, "first_run_timestamp": first_timestamp }),
@@ -277,9 +280,9 @@ pub(super) async fn abandon(global: &Global, wanted: Option<u64>) -> Outcome {
                     "\nto try again, use the time {ts} within an hour, because later times may be partly restored"
                 )
             });
-            let first = first_timestamp.map_or(String::new(), |ts| {
+            let first = first.map_or(String::new(), |version| {
                 format!(
-                    "\nto take its transactional writes back, undo the same keys with --to {ts}"
+                    "\nto take its transactional writes back, undo the same keys with --to {version}"
                 )
             });
             format!(

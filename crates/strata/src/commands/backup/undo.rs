@@ -22,7 +22,7 @@ pub fn run(global: &Global, args: UndoArgs) -> Outcome {
         tokio::select! {
             outcome = Box::pin(undo(global, args, &bar, &begun)) => outcome,
             () = stop.wait() => Err(Failure::error(match begun.get() {
-                // An age such as `-10m` would mean a later time in the next run, so name the timestamp.
+                // An age such as `-10m` would mean a later time in the next run, so name the version.
                 Some(to) => format!("interrupted: the keys may be half undone; to finish, repeat the command with --to {to}"),
                 None => "interrupted: this run has changed nothing".to_owned(),
             })),
@@ -31,12 +31,12 @@ pub fn run(global: &Global, args: UndoArgs) -> Outcome {
     block_on(None, &bar, work)
 }
 
-/// Sets `begun` to the timestamp to which the keys return, before it changes the first of them.
+/// Sets `begun` to the version to which the keys return, before it changes the first of them.
 async fn undo(
     global: &Global,
     args: UndoArgs,
     bar: &Arc<StageBar>,
-    begun: &OnceLock<u64>,
+    begun: &OnceLock<String>,
 ) -> Outcome {
     let asks = !args.yes && !args.dry_run;
     if asks && !confirm::is_interactive() {
@@ -69,11 +69,12 @@ async fn undo(
             .await
             .unwrap_or(false)
     };
-    let confirm = async |planned: &Overwritten| {
-        is_wanted(planned).await && begun.set(planned.part.timestamp).is_ok()
-    };
     let client = connect(global).await?;
     let txn = transactions(client.scheduler(), Api::V1);
+    let confirm = async |planned: &Overwritten| {
+        let to = strata_backup::printed_version(&txn, planned.part.timestamp);
+        is_wanted(planned).await && begun.set(to.await).is_ok()
+    };
     check_history(&txn, args.to).await?;
     let done = strata_backup::undo(&client, options, confirm).await?;
     bar.clear();
