@@ -6,6 +6,7 @@ use crate::output_file::{Stream, has_data};
 use serde_json::Value;
 use std::io::Write;
 use std::time::Duration;
+use strata_diagnosis::pages::add_string_forms;
 use strata_proto::metapb::{Peer, PeerRole};
 use tabwriter::TabWriter;
 
@@ -32,27 +33,6 @@ pub fn render(format: Format, json: &Value, text: impl FnOnce() -> String) -> St
             json.to_string()
         }
         Format::Text => text(),
-    }
-}
-
-/// JavaScript and `jq` round integers above 2⁵³, such as timestamps and cluster IDs, and a rounded
-/// timestamp selects another state. Each member `NAME` with such a number therefore gets a member
-/// `NAME_str`, with the same digits as a string.
-fn add_string_forms(json: &mut Value) {
-    match json {
-        Value::Array(items) => items.iter_mut().for_each(add_string_forms),
-        Value::Object(members) => {
-            members.values_mut().for_each(add_string_forms);
-            let strings = Vec::from_iter(members.iter().filter_map(|(name, value)| {
-                let number = value
-                    .as_number()?
-                    .as_i128()
-                    .filter(|number| number.abs() > 1 << 53)?;
-                Some((format!("{name}_str"), number.to_string().into()))
-            }));
-            members.extend(strings);
-        }
-        _ => {}
     }
 }
 

@@ -19,6 +19,7 @@ use axum::routing::get;
 use serde_json::{Value, json};
 use strata_control::{Cluster, Control};
 use strata_diagnosis::findings::GroupReport;
+use strata_diagnosis::pages::add_string_forms;
 use strata_diagnosis::pages::status::{Disk, StatusPage, WallClock};
 use strata_diagnosis::replicas::{REMOVED, Replicas, report};
 use strata_proto::pdpb::ScanRegionsRequest;
@@ -112,7 +113,8 @@ pub(crate) async fn unknown(request: axum::extract::Request) -> Response {
     refuse(StatusCode::NOT_FOUND, protocol::unknown_page(path))
 }
 
-fn response(value: Value) -> Response {
+fn response(mut value: Value) -> Response {
+    add_string_forms(&mut value);
     (
         [(header::CONTENT_TYPE, "application/json")],
         format!("{value}\n"),
