@@ -9,8 +9,8 @@ use std::time::UNIX_EPOCH;
 use strata_client::txn::past::date;
 use strata_tests::tls_flags;
 use strata_tests::{
-    ClientProgram, Cluster, ClusterOptions, Finished, ReservedPort, eventually_sync, strata,
-    strata_binary,
+    ClientProgram, Cluster, ClusterOptions, Finished, ReservedPort, eventually_sync, http_get,
+    strata, strata_binary,
 };
 
 async fn one_node() -> Cluster {
@@ -69,6 +69,27 @@ pub(crate) fn shown_on_terminal(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn json_pages_have_a_string_form_of_each_number_that_jq_would_round() {
+    let cluster = one_node().await;
+    for (path, pointer) in [
+        ("/status", "/cluster_id"),
+        ("/pd/api/v1/members", "/header/cluster_id"),
+        ("/pd/api/v1/stores", "/stores/0/store/last_heartbeat"),
+    ] {
+        let (number, page) = eventually_sync(path, || {
+            let body = cluster.page(1, path).unwrap().body;
+            let page: serde_json::Value = serde_json::from_str(&body).unwrap();
+            let number = page.pointer(pointer).and_then(|number| number.as_u64());
+            number.map(|number| (number, page)).ok_or(body)
+        })
+        .await;
+        // A random cluster ID is occasionally small enough.
+        let expected = (number > 1 << 53).then(|| number.to_string().into());
+        assert_eq!(page.pointer(&format!("{pointer}_str")), expected.as_ref());
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn terminal_omits_lines_that_scripts_still_get() {
     let cluster = one_node().await;
     let put = |value| run(&cluster, &format!("txn put k {value}"), "").expect(0);
@@ -81,9 +102,10 @@ async fn terminal_omits_lines_that_scripts_still_get() {
         format!("undo --yes --to {time}"),
     );
     // A script that was killed during an undo finds the time with which to resume in these notes.
-    let timestamp = time.split_once('-').unwrap().0;
-    let resume = format!("to repeat or resume this undo, use --to {timestamp}");
-    let undo_notes = vec![&*resume, "overwriting: within gc.life-time, --at "];
+    let resume = format!("to repeat or resume this undo, use --to {time}");
+    let era = time.split_once('-').unwrap().1;
+    let before = format!("-{era} reads the transactional keys as they were before");
+    let undo_notes = vec![&*resume, &*before];
     for (command, kept, omitted, notes) in [
         (watch, "second", "resolved", vec![]),
         (undo, "take this back", "raw keys", undo_notes),
@@ -343,6 +365,14 @@ async fn configuration_file_is_checked_shown_and_kept_by_the_restart_command() {
         .wait_for_line(&format!("node 1 {} pid ", port.address()))
         .await;
     up.wait_for_line("cluster ready").await;
+    // Any key could be an application's, so the readiness probe only reads.
+    let metrics = http_get(&port.address(), "/metrics").unwrap().body;
+    let was_served = |call| {
+        let name = format!("seconds_count{{call=\"{call}\",outcome=\"served\"}} ");
+        let mut counts = metrics.lines().filter_map(|line| line.split_once(&name));
+        counts.any(|(_, count)| count != "0")
+    };
+    assert!(was_served("raw_get") && !was_served("raw_put"), "{metrics}");
     let kv = |args: &[&str]| {
         strata(
             &[

@@ -59,7 +59,7 @@ pub fn summarise(region: BusyRegion) -> stratapb::BusyRegion {
     }
 }
 
-/// `strata up` writes a key at each end of the key space, to check that the cluster works. A store
+/// `strata up` reads a key at each end of the key space, to check that the cluster works. A store
 /// always samples its first key, so each would appear as an application for an hour.
 fn is_probe(key: &[u8]) -> bool {
     const NAME: &[u8] = b"strata-up-probe-";

@@ -1,8 +1,8 @@
 //! Waits until a local cluster is ready, which means:
 //! * Every node responds, and every region has a leader.
-//! * A put and a get, routed through the scheduler, succeed in the first and the last region. These
-//!   probes use raw keys, because a transactional write would permanently set the cluster's API v1
-//!   mode.
+//! * A get, routed through the scheduler, succeeds in the first and the last region. A leader serves it
+//!   only after committing an entry of its term, so this also shows that the region replicates. A put
+//!   would be visible to applications, because a region's keys may all be theirs.
 //! * Every node knows the cluster's ID, and uses the highest cluster level.
 
 use crate::http_get::{http_get, json_page};
@@ -106,18 +106,12 @@ fn is_level_rising(status: &StatusPage, addresses: &[String]) -> bool {
     !is_current && is_all_local && !is_removed
 }
 
-/// Puts, gets and deletes a key in a region.
+/// Reads a key in a region, unless the region is too narrow for one.
 async fn probe(client: &RawClient, info: &RegionInfo) -> Result<(), String> {
     let name = format!("strata-up-probe-{}", std::process::id());
-    let region = format!("region {}", info.region.id);
-    let key = spread::key_in(&info.region, &name)
-        .ok_or_else(|| format!("{region} is too narrow for a key"))?;
-    let describe = |error: strata_client::Error| format!("{region}: {error}");
-    client.put(&key, name.clone()).await.map_err(describe)?;
-    let value = client.get(&key).await.map_err(describe)?;
-    client.delete(&key).await.map_err(describe)?;
-    if value.as_deref() != Some(name.as_bytes()) {
-        return Err(format!("{region} does not return what was written"));
+    if let Some(key) = spread::key_in(&info.region, &name) {
+        let found = client.get(&key).await;
+        found.map_err(|error| format!("region {}: {error}", info.region.id))?;
     }
     Ok(())
 }
