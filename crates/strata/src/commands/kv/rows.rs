@@ -206,13 +206,17 @@ pub fn write(row: &Row, row_format: Rows, hex: bool) -> Result<String, String> {
             Ok(format!("{line}\n"))
         }
         Rows::Tsv => {
-            let (mut key, value) = (text::show(&row.key, hex), text::show(&row.value, hex));
-            // An import skips a header, and a byte-order mark at the start of a row. Escaping the
-            // key's first character keeps such a row from being mistaken for either.
-            if key.starts_with('\u{feff}') || is_never_exported(key.as_bytes(), value.as_bytes()) {
-                let first = key.remove(0).to_string();
-                let escapes = first.bytes().map(|byte| format!("\\x{byte:02x}"));
-                key.insert_str(0, &String::from_iter(escapes));
+            let (mut key, mut value) = (text::show(&row.key, hex), text::show(&row.value, hex));
+            // An import skips a header, and a byte-order mark at the start of a row. It refuses a
+            // file whose cells seem to be quoted as in CSV. An escape keeps a row from being mistaken
+            // for any of these.
+            if key.starts_with(['\u{feff}', '"'])
+                || is_never_exported(key.as_bytes(), value.as_bytes())
+            {
+                escape_first(&mut key);
+            }
+            if may_be_quoted_field(&value) {
+                escape_first(&mut value);
             }
             Ok(match row.ttl_seconds {
                 0 => format!("{key}\t{value}\n"),
@@ -221,6 +225,21 @@ pub fn write(row: &Row, row_format: Rows, hex: bool) -> Result<String, String> {
         }
         Rows::Csv => write_csv(row, hex),
     }
+}
+
+/// Returns whether a value begins with a quote, unless it is a simple JSON string, which CSV would
+/// not have quoted.
+fn may_be_quoted_field(value: &str) -> bool {
+    value.strip_prefix('"').is_some_and(|rest| {
+        rest.strip_suffix('"')
+            .is_none_or(|inner| inner.contains(['"', ',']))
+    })
+}
+
+fn escape_first(cell: &mut String) {
+    let first = cell.remove(0).to_string();
+    let escapes = first.bytes().map(|byte| format!("\\x{byte:02x}"));
+    cell.insert_str(0, &String::from_iter(escapes));
 }
 
 /// Returns whether a spreadsheet would evaluate this CSV cell as a formula. A signed number is not

@@ -278,6 +278,30 @@ fn exports_with_rows_like_headers_and_marks_are_imported_exactly() {
 }
 
 #[test]
+fn exports_with_cells_like_quoted_fields_are_imported_exactly() {
+    let line = |key: &'static str, value: &'static str| {
+        let row = Row {
+            key: key.into(),
+            value: value.into(),
+            ttl_seconds: 0,
+        };
+        rows::write(&row, Rows::Tsv, false).unwrap()
+    };
+    let cells = ["a", "\"", "\"a", "a\"", "\"a\"", "\"a,b\"", "\"a\"\"b\""];
+    for key in cells {
+        for value in cells {
+            let (first, expected) = (line(key, value), format!("{key}={value}/0"));
+            assert_eq!(read("a.tsv", &first, ""), Ok(expected.clone()));
+            for later in cells {
+                let found = read("a.tsv", first.clone() + &line("z", later), "");
+                assert_eq!(found, Ok(format!("{expected} z={later}/0")));
+            }
+        }
+    }
+    assert_eq!(line("k", "\"JSON text\""), "k\t\"JSON text\"\n");
+}
+
+#[test]
 fn binary_files_are_called_binary() {
     let bolt = [&[0; 8][..], b"\x04\0\0\0\0\0\0\0\xed\xda\x0c\xed\x02\0\0\0"].concat();
     for (content, kind) in [
