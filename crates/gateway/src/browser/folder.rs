@@ -25,9 +25,9 @@ const READS_MAX: usize = 20;
 struct List {
     /// The keys that lie directly in the listed folder, and the prefixes of its subfolders.
     entries: Vec<Vec<u8>>,
-    /// The key at which the folder's next page starts, or `None` if the folder has no more keys.
+    /// The `start` of the folder's next page, or `None` if the folder has no more keys.
     next: Option<Vec<u8>>,
-    /// The key before which the previous page ends, or `None` if this is the first page.
+    /// The `end` of the previous page, or `None` if this is the first page.
     previous: Option<Vec<u8>>,
 }
 
@@ -99,10 +99,11 @@ pub(super) fn folder_of<'a>(key: &'a [u8], prefix: &[u8]) -> Option<&'a [u8]> {
 async fn read_list(call: &Call<'_>, place: &Place, is_raw: bool) -> Result<List> {
     let (prefix, reverse) = (place.prefix.0.as_slice(), !place.end.0.is_empty());
     // The range of the keys that are not listed yet.
-    let (mut start, mut end) = (prefix.max(&place.start.0).to_vec(), prefix_end(prefix));
-    if reverse && is_before(&place.end.0, &end) {
-        end.clone_from(&place.end.0);
-    }
+    let mut start = [prefix, &place.start.0].concat();
+    let mut end = match reverse {
+        true => [prefix, &place.end.0].concat(),
+        false => prefix_end(prefix),
+    };
     let (mut entries, mut bytes, mut has_more) = (Vec::new(), 0, false);
     for _ in 0..READS_MAX {
         if !is_before(&start, &end) {
@@ -151,9 +152,10 @@ async fn read_list(call: &Call<'_>, place: &Place, is_raw: bool) -> Result<List>
     }
     entries.sort();
     let given = |key: &Key| (!key.0.is_empty()).then(|| key.0.clone());
+    let further = |key: &[u8]| has_more.then(|| key.trim_prefix(prefix).to_vec());
     let (previous, next) = match reverse {
-        true => (has_more.then_some(end), given(&place.end)),
-        false => (given(&place.start), has_more.then_some(start)),
+        true => (further(&end), given(&place.end)),
+        false => (given(&place.start), further(&start)),
     };
     Ok(List {
         entries,

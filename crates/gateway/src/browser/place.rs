@@ -59,9 +59,11 @@ pub(super) struct Place {
     pub(super) since: String,
     pub(super) key: Key,
     pub(super) prefix: Key,
-    /// The key at which to continue, if a folder's list of keys has several pages.
+    /// The key at which to continue, if a folder's list of keys has several pages. It omits the
+    /// prefix, because a URL has no room for two long binary keys.
     pub(super) start: Key,
-    /// The key before which the list ends, if the viewer has gone back by a page.
+    /// The key before which the list ends, if the viewer has gone back by a page. It omits the
+    /// prefix too.
     pub(super) end: Key,
     /// Which kind of keys the page shows: `raw` or `txn`. If it is empty, a folder's page lists
     /// both kinds, and a key's page shows the transactional key.
