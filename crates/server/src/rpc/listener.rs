@@ -54,6 +54,10 @@ const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// much shorter `transport.handshake-time`, but HTTP clients do not, and their pools may connect
 /// long before a request. Until its first byte, a connection has only an evictable slot.
 const CLIENT_HANDSHAKE_TIME: Duration = Duration::from_secs(60);
+/// Maximum number of connections that wait to be accepted, unless `net.core.somaxconn` is lower. The
+/// kernel ignores further ones, and their clients retry only after a second or more. Tokio's 128 are
+/// too few when thousands of clients return after a restart.
+const UNACCEPTED_MAX: i32 = 4096;
 /// Pause after `accept` fails, typically for lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// A socket counts as full with this many unsent bytes. It could otherwise take megabytes at once,
@@ -70,7 +74,11 @@ const UNVERIFIED_STREAMS_MAX: u32 = 8;
 /// # Errors
 /// The address cannot be bound. The message names the address and says what to do.
 pub async fn bind(address: &str) -> Result<TcpListener, NodeError> {
-    TcpListener::bind(address).await.map_err(|error| {
+    let bound = TcpListener::bind(address).await.and_then(|listener| {
+        socket2::SockRef::from(&listener).listen(UNACCEPTED_MAX)?;
+        Ok(listener)
+    });
+    bound.map_err(|error| {
         NodeError::Refused(match error.kind() {
             io::ErrorKind::AddrInUse => format!(
                 "the address {address} is in use by another process; stop it or choose another \
@@ -432,6 +440,18 @@ mod tests {
             listener.accept().await.unwrap()
         };
         assert!(admit(closing, None).await.unwrap().is_none(), "closed");
+    }
+
+    #[tokio::test]
+    async fn burst_of_connections_is_queued_until_the_node_accepts() {
+        let allowed = std::fs::read_to_string("/proc/sys/net/core/somaxconn");
+        let burst = allowed.map_or(128, |text| text.trim().parse().unwrap());
+        let listener = bind("127.0.0.1:0").await.unwrap();
+        let (address, mut clients) = (listener.local_addr().unwrap(), Vec::new());
+        for _ in 0..burst.min(300) {
+            let connected = timeout(CLIENT_HANDSHAKE_TIME, TcpStream::connect(address)).await;
+            clients.push(connected.expect("room in the queue").unwrap());
+        }
     }
 
     /// Connects to a new port with the default settings, sends `bytes`, and skips `seconds`.
