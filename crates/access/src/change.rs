@@ -18,9 +18,8 @@ use strata_proto::stratapb::{
 
 use crate::policy::{
     DEFAULT_KEYSPACE, KEYSPACE_ID_MAX, PREFIX_BYTES_MAX, check_keyspace_name, check_user_name,
-    find_keyspace, role_name, shown, user_position, uses_last_name,
+    find_keyspace, name_of, role_name, shown, user_position, uses_last_name,
 };
-use crate::scopes::name_of;
 
 /// Maximum size of the encoded policy. The policy and the store list must fit together in one
 /// handshake message.

@@ -30,11 +30,11 @@ pub use lockout::{check_lockout, may_lock_out};
 pub use permissions::{Denied, Grants, Permissions};
 pub use policy::{
     DEFAULT_KEYSPACE, KEYSPACE_ID_MAX, PREFIX_BYTES_MAX, check_keyspace_name, check_user_name,
-    find_keyspace, find_user, keyspace_ranges, keyspace_record, role_name, user_name,
-    uses_last_name, writable_prefixes,
+    find_keyspace, find_user, keyspace_name, keyspace_ranges, keyspace_record, name_of, role_name,
+    user_name, uses_last_name, writable_prefixes,
 };
 pub use quotas::{check_quotas, check_raw_quotas, toggle_quotas};
-pub use scopes::{keyspace_name, listed_scopes, name_of, named_scope, scope_name, scope_ranges};
+pub use scopes::{listed_scopes, named_scope, scope_name, scope_ranges};
 
 #[cfg(test)]
 mod tests;

@@ -11,8 +11,10 @@ use strata_proto::stratapb::grant::Keys;
 use strata_proto::stratapb::{AccessPolicy, Grant, Role};
 use strata_raftstore::KeyRanges;
 
-use crate::policy::{closed_keyspace, find_user, keyspace_ranges, prefix_range, role_name, shown};
-use crate::scopes::{keyspace_name, name_of};
+use crate::policy::{
+    closed_keyspace, find_user, keyspace_name, keyspace_ranges, name_of, prefix_range, role_name,
+    shown,
+};
 
 /// Maximum number of grants that a refusal lists.
 const GRANTS_SHOWN: usize = 3;

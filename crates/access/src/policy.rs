@@ -36,6 +36,27 @@ pub fn check_user_name(name: &str) -> Result<(), String> {
     })
 }
 
+/// Returns the name of a keyspace, or else its ID.
+#[must_use]
+pub fn keyspace_name(policy: &AccessPolicy, id: u32) -> String {
+    match policy.keyspaces.binary_search_by_key(&id, |known| known.id) {
+        Ok(position) => policy.keyspaces[position].name.clone(),
+        Err(_) if id == 0 => DEFAULT_KEYSPACE.to_owned(),
+        Err(_) => id.to_string(),
+    }
+}
+
+/// Names a prefix of a keyspace in one line of plain text. `keyspace` is empty for API v1.
+#[must_use]
+pub fn name_of(keyspace: &str, prefix: &[u8]) -> String {
+    match (keyspace, prefix) {
+        ("", []) => "all of API v1".to_owned(),
+        ("", _) => format!("prefix {}", shown(prefix)),
+        (_, []) => format!("keyspace {keyspace:?}"),
+        _ => format!("prefix {} of keyspace {keyspace:?}", shown(prefix)),
+    }
+}
+
 /// Checks that a keyspace's name has only the characters that PD accepts.
 ///
 /// # Errors

@@ -8,7 +8,7 @@ use strata_proto::keyspacepb::KeyspaceState;
 use strata_proto::stratapb::grant::Keys;
 use strata_proto::stratapb::{AccessPolicy, Role, ScopeReport, UsageReport, UsageScope};
 
-use crate::policy::{DEFAULT_KEYSPACE, keyspace_ranges, prefix_range, shown};
+use crate::policy::{keyspace_name, keyspace_ranges, name_of, prefix_range};
 use crate::{Denied, Permissions};
 
 /// Maximum number of users that a listed scope names.
@@ -30,16 +30,6 @@ pub(crate) fn contains(scope: &UsageScope, is_api_v2: bool, key: &[u8]) -> bool 
             is_api_v2 && found == id && rest.starts_with(&scope.prefix)
         }
         (Some(_), None) => false,
-    }
-}
-
-/// Returns the name of a keyspace, or else its ID.
-#[must_use]
-pub fn keyspace_name(policy: &AccessPolicy, id: u32) -> String {
-    match policy.keyspaces.binary_search_by_key(&id, |known| known.id) {
-        Ok(position) => policy.keyspaces[position].name.clone(),
-        Err(_) if id == 0 => DEFAULT_KEYSPACE.to_owned(),
-        Err(_) => id.to_string(),
     }
 }
 
@@ -113,17 +103,6 @@ pub fn scope_name(row: &ScopeReport) -> String {
         &row.keyspace,
         row.scope.as_ref().map_or(&[], |scope| &scope.prefix),
     )
-}
-
-/// Like [`scope_name`]. `keyspace` is empty for API v1.
-#[must_use]
-pub fn name_of(keyspace: &str, prefix: &[u8]) -> String {
-    match (keyspace, prefix) {
-        ("", []) => "all of API v1".to_owned(),
-        ("", _) => format!("prefix {}", shown(prefix)),
-        (_, []) => format!("keyspace {keyspace:?}"),
-        _ => format!("prefix {} of keyspace {keyspace:?}", shown(prefix)),
-    }
 }
 
 impl Permissions {
