@@ -29,11 +29,13 @@ macro_rules! planted {
     }};
 }
 
+mod dates;
 mod directory;
 mod extract;
 mod follow;
 mod format;
 mod history;
+mod name;
 mod patient;
 mod release;
 mod replay;
@@ -44,15 +46,16 @@ mod store;
 mod tests;
 mod verify;
 
-use std::time::Duration;
-
 use bytes::Bytes;
 
 use crate::{Error, Result};
+use dates::{between, millis};
+pub use dates::{date, first_date};
 pub use extract::{ExtractOptions, Extracted};
 pub use follow::{FollowOptions, follow};
+pub use format::Uncertain;
 use format::{Base, Entry, Object};
-pub use format::{Name, Problem, Uncertain};
+pub use name::{Name, Problem};
 pub use release::{release, release_id};
 pub use status::Status;
 use store::Store;
@@ -101,25 +104,4 @@ impl Repository {
             ))),
         }
     }
-}
-
-/// Returns a timestamp's milliseconds since 1970.
-fn millis(timestamp: u64) -> u64 {
-    strata_client::Timestamp::from_version(timestamp).physical as u64
-}
-
-fn between(earlier_ts: u64, later_ts: u64) -> Duration {
-    Duration::from_millis(millis(later_ts).saturating_sub(millis(earlier_ts)))
-}
-
-/// Formats a timestamp as in RFC 3339, rounded down to a millisecond.
-#[must_use]
-pub fn date(timestamp: u64) -> String {
-    strata_client::txn::past::date(millis(timestamp) as i64)
-}
-
-/// Like [`date`], but rounds up, so that the beginning of an interval stays within it.
-#[must_use]
-pub fn first_date(timestamp: u64) -> String {
-    strata_client::txn::past::date(millis(timestamp.saturating_sub(1)) as i64 + 1)
 }
