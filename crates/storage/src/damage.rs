@@ -10,9 +10,6 @@ use std::io::{self, Read as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
-use crate::engine::{EngineError, EngineKind};
-use crate::error::Error;
-
 const RECORD_FILE: &str = "DAMAGED";
 /// Maximum length of a description, in characters.
 const DESCRIPTION_CHARS_MAX: usize = 1024;
@@ -79,33 +76,6 @@ impl Damage {
     #[must_use]
     pub fn get(&self) -> Option<String> {
         self.description.get().cloned()
-    }
-}
-
-impl EngineError {
-    /// If this error means that a read of the data engine hit a corrupt or missing file, returns
-    /// the description of that damage. In that case, the engine has already recorded the damage,
-    /// and other keys can still be read and written.
-    #[must_use]
-    pub fn damage(&self) -> Option<&str> {
-        match self {
-            Self::Corruption {
-                engine: EngineKind::Kv,
-                detail,
-            } => Some(detail),
-            _ => None,
-        }
-    }
-}
-
-impl Error {
-    /// See [`EngineError::damage`].
-    #[must_use]
-    pub fn damage(&self) -> Option<&str> {
-        match self {
-            Self::Engine(error) => error.damage(),
-            _ => None,
-        }
     }
 }
 

@@ -29,6 +29,7 @@ use crate::batch::WriteBatch;
 use crate::damage::Damage;
 use crate::expiry::{ExpiredRange, ExpiryLookup};
 
+pub use crate::engine_range::Direction;
 pub use column_family::{Cf, EngineKind};
 
 /// How durable a write is at the time that the write call returns.
@@ -38,15 +39,6 @@ pub enum Durability {
     Unsynced,
     /// The write and all earlier writes to the engine survive a power cut.
     Synced,
-}
-
-/// The order in which a scan visits keys.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Direction {
-    /// Ascending, from the start of the range.
-    Forward,
-    /// Descending, from the end of the range.
-    Backward,
 }
 
 /// Why an engine operation failed.
@@ -114,6 +106,20 @@ pub enum EngineError {
 }
 
 impl EngineError {
+    /// If this error means that a read of the data engine hit a corrupt or missing file, returns
+    /// the description of that damage. In that case, the engine has already recorded the damage,
+    /// and other keys can still be read and written.
+    #[must_use]
+    pub fn damage(&self) -> Option<&str> {
+        match self {
+            Self::Corruption {
+                engine: EngineKind::Kv,
+                detail,
+            } => Some(detail),
+            _ => None,
+        }
+    }
+
     /// Returns whether the process must stop, because the disk may lack acknowledged data.
     #[must_use]
     pub fn is_fatal(&self) -> bool {

@@ -2,7 +2,14 @@
 
 use strata_keys::successor;
 
-use crate::engine::Direction;
+/// The order in which a scan visits keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Direction {
+    /// Ascending, from the start of the range.
+    Forward,
+    /// Descending, from the end of the range.
+    Backward,
+}
 
 /// The engine keys in `[start, end)`.
 ///

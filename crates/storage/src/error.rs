@@ -1,7 +1,57 @@
 //! Errors from state records and peer storage.
 
+use std::fmt;
+
 use crate::engine::{Cf, EngineError, EngineKind};
-use crate::record::RecordKind;
+
+/// The kind of a record, for error messages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RecordKind {
+    /// A region's hard state and last index, in the Raft engine.
+    RaftLocalState,
+    /// A copy of the Raft state in the data engine, kept during a snapshot installation.
+    RaftLocalStateCopy,
+    /// A region's applied index, truncated index and clock.
+    RaftApplyState,
+    /// Range, peers and state of a region's replica.
+    RegionLocalState,
+    /// The identity of the data directory.
+    StoreIdent,
+    /// The recorded incarnation of another store. An incarnation identifies one data directory of
+    /// that store.
+    StoreIncarnation,
+    /// The runs of this store, and those that it has witnessed.
+    Runs,
+    /// The cluster-wide decisions that the system region (region 1) has made.
+    ClusterDecisions,
+    /// A client session.
+    Session,
+    /// A record of the system region.
+    System,
+    /// A snapshot's metadata, stored next to its files.
+    SnapshotMeta,
+    /// How much of each snapshot file has been received. The record is stored next to those files.
+    SnapshotProgress,
+}
+
+impl fmt::Display for RecordKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::RaftLocalState => "RaftLocalState",
+            Self::RaftLocalStateCopy => "RaftLocalState copy",
+            Self::RaftApplyState => "RaftApplyState",
+            Self::RegionLocalState => "RegionLocalState",
+            Self::StoreIdent => "StoreIdent",
+            Self::StoreIncarnation => "StoreIncarnation",
+            Self::Runs => "RunRecord",
+            Self::ClusterDecisions => "ClusterDecisions",
+            Self::Session => "session",
+            Self::System => "system record",
+            Self::SnapshotMeta => "SnapshotMeta",
+            Self::SnapshotProgress => "SnapshotProgress",
+        })
+    }
+}
 
 /// How a state record is corrupt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -185,6 +235,15 @@ pub enum Error {
 }
 
 impl Error {
+    /// See [`EngineError::damage`].
+    #[must_use]
+    pub fn damage(&self) -> Option<&str> {
+        match self {
+            Self::Engine(error) => error.damage(),
+            _ => None,
+        }
+    }
+
     /// Returns whether the process must stop.
     #[must_use]
     pub fn is_fatal(&self) -> bool {

@@ -10,65 +10,15 @@
 //! A record that fails the check causes an [`Error::CorruptRecord`] with its kind and key, and the
 //! process stops rather than serve wrong data.
 
-use std::fmt;
-
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
 
 use crate::batch::WriteBatch;
 use crate::engine::{Cf, ReadView};
+pub use crate::error::RecordKind;
 use crate::error::{Error, RecordError};
 
 const CHECKSUM_BYTES: usize = 4;
-
-/// The kind of a record, for error messages.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RecordKind {
-    /// A region's hard state and last index, in the Raft engine.
-    RaftLocalState,
-    /// A copy of the Raft state in the data engine, kept during a snapshot installation.
-    RaftLocalStateCopy,
-    /// A region's applied index, truncated index and clock.
-    RaftApplyState,
-    /// Range, peers and state of a region's replica.
-    RegionLocalState,
-    /// The identity of the data directory.
-    StoreIdent,
-    /// The recorded incarnation of another store. An incarnation identifies one data directory of
-    /// that store.
-    StoreIncarnation,
-    /// The runs of this store, and those that it has witnessed.
-    Runs,
-    /// The cluster-wide decisions that the system region (region 1) has made.
-    ClusterDecisions,
-    /// A client session.
-    Session,
-    /// A record of the system region.
-    System,
-    /// A snapshot's metadata, stored next to its files.
-    SnapshotMeta,
-    /// How much of each snapshot file has been received. The record is stored next to those files.
-    SnapshotProgress,
-}
-
-impl fmt::Display for RecordKind {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::RaftLocalState => "RaftLocalState",
-            Self::RaftLocalStateCopy => "RaftLocalState copy",
-            Self::RaftApplyState => "RaftApplyState",
-            Self::RegionLocalState => "RegionLocalState",
-            Self::StoreIdent => "StoreIdent",
-            Self::StoreIncarnation => "StoreIncarnation",
-            Self::Runs => "RunRecord",
-            Self::ClusterDecisions => "ClusterDecisions",
-            Self::Session => "session",
-            Self::System => "system record",
-            Self::SnapshotMeta => "SnapshotMeta",
-            Self::SnapshotProgress => "SnapshotProgress",
-        })
-    }
-}
 
 /// Encodes `message` for storage under `key`.
 #[must_use]
