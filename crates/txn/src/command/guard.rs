@@ -17,10 +17,19 @@ use bytes::Bytes;
 use strata_keys::{memcomparable, range_contains};
 use strata_proto::kvrpcpb::LockInfo;
 
-use super::resolve_lock::Resolution;
 use crate::error::{Error, Result};
 use crate::mvcc::{Batch, Lock, Reader, TxnStatus};
 use crate::timestamp::Timestamp;
+
+/// What to do with a transaction's locks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Resolution {
+    Commit(Timestamp),
+    Rollback,
+    /// Removes pessimistic locks up to this `for_update_ts`. No rollback record is written, so the
+    /// transaction may continue.
+    Release(Timestamp),
+}
 
 /// Checks whether a command may resolve its locks as requested. The command must request the same
 /// resolution for all locks of a transaction.

@@ -15,6 +15,7 @@ use strata_storage::Direction;
 
 use super::commit::commit_lock;
 use super::guard::Guard;
+pub(crate) use super::guard::Resolution;
 use super::rollback::rollback_lock;
 use crate::error::Result;
 use crate::mvcc::{Batch, Lock, Reader, SHORT_VALUE_BYTES_MAX};
@@ -24,16 +25,6 @@ use crate::timestamp::{SafePoints, Timestamp};
 pub(crate) const STEP_LOCKS: usize = 256;
 /// Once the keys in a step total this many bytes, no more locks are added to the step.
 const STEP_KEY_BYTES: usize = 64 << 10;
-
-/// What to do with a transaction's locks.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Resolution {
-    Commit(Timestamp),
-    Rollback,
-    /// Removes pessimistic locks up to this `for_update_ts`. No rollback record is written, so the
-    /// transaction may continue.
-    Release(Timestamp),
-}
 
 /// Maps each transaction's start timestamp to its resolution.
 pub(crate) type Resolutions = BTreeMap<Timestamp, Resolution>;

@@ -11,8 +11,7 @@
 use bytes::Bytes;
 use strata_planted_faults::planted;
 
-use super::guard::Guard;
-use super::resolve_lock::Resolution;
+use super::guard::{Guard, Resolution};
 use crate::error::{Error, Result, locked, shown};
 use crate::mvcc::{Batch, Lock, Reader, TxnStatus, Write};
 use crate::timestamp::{SafePoints, Timestamp};

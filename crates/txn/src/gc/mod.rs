@@ -15,6 +15,8 @@
 //! locks remains, and that lock would then be wrongly rolled back.
 
 mod live;
+mod locked_regions;
+mod options;
 mod pace;
 mod resolve;
 mod sweep;
@@ -31,8 +33,9 @@ use strata_proto::stratapb::coordinate_request::Body;
 use strata_raftstore::ReadClass;
 
 pub(crate) use live::LiveTransactions;
+pub(crate) use locked_regions::LockedRegions;
+pub use options::GcOptions;
 use pace::{Pace, Rests};
-pub(crate) use sweep::LockedRegions;
 
 use crate::command::collect::{Pass, collect};
 use crate::coordinator::Coverage;
@@ -46,36 +49,6 @@ use crate::timestamp::Timestamp;
 const STEP_TIME: Duration = Duration::from_secs(5);
 /// Maximum number of resolved ranges in one report.
 const REPORTED_RANGES_MAX: usize = 4096;
-
-/// Settings of garbage collection.
-#[derive(Clone, Copy, Debug)]
-pub struct GcOptions {
-    /// How long old versions stay readable. It also limits how long a transaction may run without
-    /// heartbeats.
-    pub life_time: Duration,
-}
-
-impl GcOptions {
-    /// Time between two GC rounds: ten minutes at the default GC life time of three hours.
-    #[must_use]
-    pub fn round_interval(self) -> Duration {
-        (self.life_time / 18).clamp(self.report_interval(), Duration::from_secs(600))
-    }
-
-    /// Time between a store's GC reports to region 1: 30 seconds at the default GC life time.
-    #[must_use]
-    pub fn report_interval(self) -> Duration {
-        (self.life_time / 360).clamp(Duration::from_millis(200), Duration::from_secs(30))
-    }
-
-    /// Time between two searches for expired locks. It is normally 15 seconds, which gives a client
-    /// time to send its first heartbeat. The interval is shorter if the GC life time is below a
-    /// minute.
-    #[must_use]
-    pub fn sweep_interval(self) -> Duration {
-        (self.life_time / 4).clamp(Duration::from_millis(200), Duration::from_secs(15))
-    }
-}
 
 /// This store's progress in the latest GC round that the store has learned about.
 #[derive(Default)]

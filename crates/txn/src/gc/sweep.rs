@@ -43,18 +43,6 @@ const OLD_SWEEPS: u32 = 4;
 const OLD_LOCKS_MAX: usize = 4;
 const OLD_KEY_BYTES_MAX: usize = 64;
 
-/// The regions in which this store has written a lock since the last search.
-#[derive(Clone, Default)]
-pub(crate) struct LockedRegions(Arc<Mutex<BTreeSet<u64>>>);
-
-impl LockedRegions {
-    /// Marks a region for the next search. Call this after the lock is applied, so that the search
-    /// sees it.
-    pub(crate) fn note(&self, region_id: u64) {
-        self.0.lock().insert(region_id);
-    }
-}
-
 /// The regions that this store leads, and those among them that may hold locks.
 #[derive(Default)]
 struct Swept {

@@ -13,12 +13,14 @@ mod batch;
 mod lock;
 mod reader;
 mod scanner;
+mod span;
 mod write;
 
 pub(crate) use batch::{Batch, Growth};
 pub(crate) use lock::{Lock, ReadAt, Visibility, is_expired};
-pub(crate) use reader::{History, Reader, Span, TxnStatus, split_timestamp, user_key};
+pub(crate) use reader::{History, Reader, TxnStatus, split_timestamp, user_key};
 pub(crate) use scanner::scan_versions;
+pub(crate) use span::Span;
 pub(crate) use write::{Write, WriteKind};
 pub use write::{leaves_value, long_value_ts};
 

@@ -11,7 +11,7 @@ use strata_raftstore::family_cf;
 use strata_storage::keys::{self, TIMESTAMP_BYTES, mvcc_key};
 use strata_storage::{Direction, ReadView};
 
-use super::{Api, Batch, Lock, Write, WriteKind};
+use super::{Api, Batch, Lock, Span, Write, WriteKind};
 use crate::error::{Error, Result, shown};
 use crate::timestamp::Timestamp;
 
@@ -20,39 +20,6 @@ use crate::timestamp::Timestamp;
 const LOCK_RUN_MAX: usize = 8;
 /// Maximum number of rollback records that [`Reader::holds_data`] steps over.
 const SKIPPED_ROLLBACKS_MAX: usize = 100_000;
-
-/// The engine keys in `[start, end)`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Span {
-    pub start: Vec<u8>,
-    pub end: Vec<u8>,
-}
-
-impl Span {
-    /// Shrinks the span so that a scan in this direction starts just past `key`.
-    pub(crate) fn skip_past(&mut self, key: &[u8], direction: Direction) {
-        match direction {
-            Direction::Forward => self.start = after_versions(key),
-            Direction::Backward => self.end = mvcc_key(key, None),
-        }
-    }
-
-    /// Shrinks the span so that a scan in this direction ends with `key`.
-    pub(crate) fn stop_at(&mut self, key: &[u8], direction: Direction) {
-        match direction {
-            Direction::Forward => self.end = after_versions(key),
-            Direction::Backward => self.start = mvcc_key(key, None),
-        }
-    }
-}
-
-/// Returns an engine key that sorts after all records of `key`, and before the records of the next
-/// key.
-fn after_versions(key: &[u8]) -> Vec<u8> {
-    let mut after = mvcc_key(key, Some(0));
-    after.push(0);
-    after
-}
 
 /// A transaction's status, according to one key's write records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
