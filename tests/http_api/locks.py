@@ -9,7 +9,16 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from strata_http import put
-from support import HANG_SECONDS, Client, Response, equal, eventually, foreign, receive
+from support import (
+    HANG_SECONDS,
+    Client,
+    Response,
+    UnknownOutcome,
+    equal,
+    eventually,
+    foreign,
+    receive,
+)
 
 Receiver = Callable[[], Response]
 
@@ -49,7 +58,14 @@ def waiting(api: Client, key: str, owner: str) -> Iterator[Receiver]:
     before = queued(api, key)
     with sent(api, "POST", f"lock/{key}", {"owner": owner, "ttl": 900, "wait": 60}) as response:
         eventually(lambda: queued(api, key) > before)
-        yield response
+
+        def decided() -> Response:
+            # A repeated request would not be the one that has waited in the queue.
+            if (found := response()).outcome in ("unavailable", "unknown"):
+                raise UnknownOutcome(found)
+            return found
+
+        yield decided
 
 
 def test_lock_has_one_holder_until_it_is_released(api: Client) -> None:

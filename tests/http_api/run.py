@@ -9,6 +9,7 @@ binary, and with TLS, STRATA_SECURITY_*_PATH name an administrator's files.
 """
 
 import importlib
+import math
 import os
 import resource
 import sys
@@ -17,24 +18,39 @@ import traceback
 import uuid
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from threading import Semaphore
+from threading import Lock
 
 from support import RECIPES, Client, UnknownOutcome
 
-# A stalled machine can leave an outcome unknown even without a fault. A run may repeat one test,
-# and one more per this many tests. More repetitions indicate a defect.
-TESTS_PER_REPETITION = 20
+# A stalled machine can leave an outcome unknown even without a fault. A run may have one stall,
+# and one more per this many tests. More stalls indicate a defect.
+TESTS_PER_STALL = 20
 THREADS = 6
 
 
-def passes(test: Callable[[Client], None], urls: list[str], repetitions: Semaphore) -> bool:
+class Stalls:
+    """A stall can interrupt all the tests that are running, and still counts only once."""
+
+    def __init__(self, allowed: int) -> None:
+        self.left, self.latest, self.lock = allowed, -math.inf, Lock()
+
+    def excuses(self, started: float) -> bool:
+        """Returns whether an attempt that has ended with an unknown outcome may be repeated."""
+        with self.lock:
+            if started > self.latest:
+                self.left, self.latest = self.left - 1, time.monotonic()
+            return self.left >= 0
+
+
+def passes(test: Callable[[Client], None], urls: list[str], stalls: Stalls) -> bool:
     name = f"{test.__module__}.{test.__name__}"
     started = time.monotonic()
     while True:
+        attempted = time.monotonic()
         try:
             test(Client(urls, f"{uuid.uuid4().hex[:12]}/"))
         except UnknownOutcome as error:
-            if not repetitions.acquire(blocking=False):
+            if not stalls.excuses(attempted):
                 print(f"too many unknown outcomes, the last in {name}: {error}", flush=True)
                 return False
             print(f"repeating {name} with new keys: {error}", flush=True)
@@ -60,9 +76,9 @@ def main(urls: list[str], names: list[str]) -> None:
         tests += found
     if not names[0].startswith("settings"):
         Client(urls, "").switch("on")
-    repetitions = Semaphore(1 + len(tests) // TESTS_PER_REPETITION)
+    stalls = Stalls(1 + len(tests) // TESTS_PER_STALL)
     with ThreadPoolExecutor(THREADS) as pool:
-        results = pool.map(lambda test: passes(test, urls, repetitions), tests)
+        results = pool.map(lambda test: passes(test, urls, stalls), tests)
         failed = [test.__name__ for test, ok in zip(tests, results, strict=True) if not ok]
     sys.exit(f"failed: {', '.join(failed)}" if failed else 0)
 
