@@ -61,6 +61,15 @@ async fn key_browser_shows_keys_and_their_history() {
 }
 
 #[tokio::test]
+async fn arbitrary_keys_and_values_return_exactly_through_every_interface() {
+    if !has_tools("HTTP API", &["python3"]) {
+        return;
+    }
+    let cluster = Cluster::start_with(one_node()).await;
+    cluster.start_http_tests(&["round_trip"]).succeeded().await;
+}
+
+#[tokio::test]
 async fn history_is_available_to_the_first_request() {
     if !has_tools("HTTP API", &["python3"]) {
         return;
