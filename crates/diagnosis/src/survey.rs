@@ -154,6 +154,22 @@ impl Diagnosis {
         }
     }
 
+    /// Adds the shortage of connections that the node `other` has at this moment. Findings follow the
+    /// summaries by a second or more, but a leak can take all connections faster, and each refused
+    /// client is told to run `strata why`.
+    fn add_shortage(&mut self, other: &Diagnosis) {
+        let id = other.store_id();
+        let is_reported = |one: &FindingEntry| {
+            (one.known_kind(), one.store_id) == (Some(Kind::ConnectionsShort), Some(id))
+        };
+        if let Some(shortage) = &other.status.connection_shortage
+            && !self.findings().iter().any(is_reported)
+        {
+            let found = findings::connections_short(id, shortage);
+            self.page.findings.push(found.into());
+        }
+    }
+
     /// Corrects the nodes' remedies with what the command itself has observed. For example, the
     /// members in `running` have responded to the command, so they need a network repair instead of
     /// a start.
@@ -393,7 +409,10 @@ pub async fn survey(
         return Err(Vec::from_iter(endpoints.iter().filter_map(error_of)).join("; "));
     };
     all.compare(asker, &mut best, noticed_at).await;
-    current.clone().for_each(|other| best.add_own_report(other));
+    for other in current.clone() {
+        best.add_own_report(other);
+        best.add_shortage(other);
+    }
     // A node with an empty data directory belongs to no cluster yet. If it responds at a member's
     // address with that member's ID, a start would still be the wrong advice: its process runs.
     let members = best.members();
@@ -450,6 +469,19 @@ mod tests {
             page: serde_json::from_value(why).unwrap(),
             status: serde_json::from_value(status).unwrap(),
             ..Diagnosis::default()
+        }
+    }
+
+    #[test]
+    fn shortage_of_connections_is_reported_once_and_before_any_summary_has_it() {
+        let node = |status| diagnosis(json!({ "store_id": 2 }), status);
+        let mut best = Diagnosis::default();
+        best.add_shortage(&node(json!({})));
+        assert!(best.findings().is_empty());
+        for _ in 0..2 {
+            best.add_shortage(&node(json!({ "connection_shortage": "all are taken" })));
+            let causes = Vec::from_iter(best.findings().iter().map(|one| &one.cause));
+            assert_eq!(causes, ["on node 2, all are taken"]);
         }
     }
 

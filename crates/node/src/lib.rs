@@ -409,6 +409,7 @@ impl Node {
             metrics: backend.network.metrics.clone(),
             txn: backend.txn.clone(),
             disk: backend.host.disk.clone(),
+            slots: backend.slots.clone(),
             raft_engine: self.raft_engine,
             started: self.started,
             pd: port.pd.clone(),

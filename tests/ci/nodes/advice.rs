@@ -222,6 +222,31 @@ async fn printed_commands_correct_a_wrong_cluster_token() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn nobody_is_told_to_start_a_node_that_runs_with_the_flags_of_another_cluster() {
+    let mut cluster = Cluster::start().await;
+    let (endpoint, taken) = (cluster.address(1), cluster.address(3));
+    // The others learn the flags of node 3 from its summary.
+    wait_for_no_problem(&endpoint, 3).await;
+    cluster.kill(3);
+    let dir = TempDir::new().unwrap();
+    let spec = cluster.spec_mut(3);
+    spec.dir = dir.path().to_owned();
+    spec.args = vec!["--initial-cluster".into(), format!("3={taken}")];
+    cluster.start_node(3);
+    let (text, commands) = advice(&endpoint, "to restore node 3, once its address is free").await;
+    assert!(
+        text.contains("runs with the bootstrap flags of another cluster")
+            && !text.contains("start the node")
+            && !text.contains("to start node"),
+        "{text}"
+    );
+    cluster.kill(3);
+    let mut operator = Operator::new();
+    operator.follow(&commands).await;
+    wait_for_no_problem(&endpoint, 3).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn nodes_with_the_same_id_are_told_their_own() {
     let mut cluster = Cluster::prepare(ClusterOptions::default());
     for id in 1..=3 {
@@ -418,7 +443,16 @@ async fn asker_is_told_of_an_advertised_address_that_it_cannot_reach() {
     .map(str::to_owned)
     .into();
     cluster.start_all();
-    wait_for_no_problem(&cluster.address(1), 1).await;
+    let verdict = format!(
+        "the cluster is healthy, but clients on this machine cannot reach it at {advertised}\n"
+    );
+    // A probe through a forwarded port must pass, because the cluster itself works.
+    eventually_sync(&verdict, || {
+        let why = through(&cluster.address(1), "why --check");
+        let is_told = why.code == 0 && why.stdout.starts_with(&verdict);
+        is_told.then_some(()).ok_or(why)
+    })
+    .await;
     for command in ["why", "status"] {
         let output = through(&cluster.address(1), command).expect(0);
         let parts = [&advertised, "Connection refused", "--advertise-addr"];

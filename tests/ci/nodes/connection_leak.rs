@@ -64,6 +64,33 @@ async fn wait_until_named(cluster: &Cluster, client: &str) {
     .await;
 }
 
+/// Waits until node 1 has free slots again. It still reports the refusals for a while.
+async fn wait_until_freed(cluster: &Cluster) {
+    eventually_sync("free slots", || {
+        let why = run(cluster, "why");
+        let is_freed = why.code == 0 && !why.stdout.contains("connections are open");
+        is_freed.then_some(()).ok_or(why)
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn refused_client_finds_the_cause_at_once_and_after_the_leak_has_ended() {
+    let cluster = start(1, false).await;
+    let healthy = run(&cluster, "why --check").expect(0).stdout;
+    assert!(healthy.starts_with("no problems found"), "{healthy}");
+    let leaked = leak(&cluster).await;
+    let why = run(&cluster, "why --check").expect(0).stdout;
+    assert!(why.contains("of them from 127."), "{why}");
+    drop(leaked);
+    eventually_sync("the past refusal", || {
+        let why = run(&cluster, "why");
+        let is_named = why.stdout.contains("a client was refused");
+        is_named.then_some(()).ok_or(why)
+    })
+    .await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn leaked_connections_do_not_keep_out_peers_probes_or_management_commands() {
     for tls in [false, true] {
@@ -92,7 +119,7 @@ async fn assert_reserve_is_usable(mut cluster: Cluster) {
     .await;
     assert!(cluster.metric(1, "strata_connections_refused_total") > 0.0);
     drop(leaked);
-    cluster.wait_no_finding(1, "connections-short").await;
+    wait_until_freed(&cluster).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -109,7 +136,7 @@ async fn removing_a_user_frees_its_connection_slots() {
     let _leaked = leak(&cluster).await;
     wait_until_named(&cluster, "user \"shop\"").await;
     run(&cluster, "user remove shop").expect(0);
-    cluster.wait_no_finding(1, "connections-short").await;
+    wait_until_freed(&cluster).await;
     let client = cluster.client().await;
     eventually("a put", || client.put(b"k", "v")).await;
 }

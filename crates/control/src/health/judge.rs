@@ -256,7 +256,7 @@ impl State {
                 }
                 Some(Refusal::OtherFlags) => {
                     format!(
-                        "node {id} is not running: the node at {address} has the bootstrap flags of another cluster"
+                        "store {id} is missing, because the node at {address} runs with the bootstrap flags of another cluster"
                     )
                 }
                 Some(Refusal::Unconfirmed) => {

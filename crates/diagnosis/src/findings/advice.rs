@@ -179,12 +179,27 @@ impl Advisor<'_> {
             return found.advise(Remedy::new(RemedyKind::RepairNetwork, Some(id)), help);
         }
         let (start, retire) = (start(node), self.retire(id, None));
-        if is_needed {
+        let is_draining = self.standing.draining.contains(&id);
+        // A node cannot open this store's directory with other flags, so it runs on another one. A
+        // start would find the address taken. That node may serve another cluster's clients, so only
+        // the operator can decide to stop it.
+        if refusal == Some(Refusal::OtherFlags) && (is_needed || !is_draining) {
+            let mut help = format!(
+                "stop that node unless another cluster needs it, and run node {id} on its original \
+                 directory with this cluster's flags, at another address if necessary"
+            );
+            let mut remedy = Remedy::new(RemedyKind::RestoreDirectory, Some(id)).by(start.commands);
+            if !is_needed {
+                help += &format!("; only if that directory is lost, {}", next_step(&retire));
+                remedy = remedy.or(retire);
+            }
+            found.advise(remedy, help)
+        } else if is_needed {
             found.advise(
                 start,
                 "start the node, or check its log and network".to_owned(),
             )
-        } else if self.standing.draining.contains(&id) {
+        } else if is_draining {
             let help = format!("do not start store {id}; {}", next_step(&retire));
             found.advise(retire, help)
         } else if is_replaced {

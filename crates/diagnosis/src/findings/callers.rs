@@ -7,6 +7,12 @@ use super::{Finding, Kind, NodeView, finding};
 /// Maximum number of refusals that the finding names.
 const STRANGERS_NAMED_MAX: usize = 8;
 
+/// Returns the finding for a node that reports a shortage of connections.
+pub(crate) fn connections_short(store_id: u64, shortage: &str) -> Finding {
+    let cause = format!("on node {store_id}, {shortage}");
+    finding(Kind::ConnectionsShort, Some(store_id), cause)
+}
+
 /// Adds the findings for nodes that are running out of connections, for refused processes of a
 /// copied cluster, and for certificates with several common names, whose user is ambiguous.
 pub(super) fn add(nodes: &[NodeView], found: &mut Vec<Finding>) {
@@ -16,8 +22,10 @@ pub(super) fn add(nodes: &[NodeView], found: &mut Vec<Finding>) {
             continue;
         };
         if !summary.connection_shortage.is_empty() {
-            let cause = format!("on node {}, {}", node.store_id, summary.connection_shortage);
-            found.push(finding(Kind::ConnectionsShort, Some(node.store_id), cause));
+            found.push(connections_short(
+                node.store_id,
+                &summary.connection_shortage,
+            ));
         }
         strangers.extend(summary.strangers.iter().map(String::as_str));
         subjects.extend(summary.ambiguous_names.iter().map(String::as_str));

@@ -34,6 +34,7 @@ use crate::key_names::KeyNames;
 use advice::Advisor;
 
 pub use backups::describe_backups;
+pub(crate) use callers::connections_short;
 pub use kind::Kind;
 pub use outside::removed;
 pub use quotas::describe_old_versions;

@@ -110,6 +110,9 @@ impl Remedy {
         let id = self.store_id.unwrap_or_default();
         match self.kind {
             RemedyKind::Start => format!("to start node {id}"),
+            RemedyKind::RestoreDirectory => {
+                format!("to restore node {id}, once its address is free")
+            }
             RemedyKind::Correct => format!("to correct node {id}"),
             RemedyKind::Replace => format!("to replace node {id}"),
             RemedyKind::Drain => format!("to remove store {id}"),

@@ -1,7 +1,7 @@
 //! Tests of the findings for clusters with one problem each.
 
 use super::*;
-use strata_control::Problem;
+use strata_control::{Link, Problem};
 use strata_proto::stratapb::{BusyRegion, CertificateReport, LaggingReplica, NodeFigures};
 
 /// Returns node `store_id` of a cluster whose six regions each have replicas on stores 1 to 3.
@@ -107,6 +107,24 @@ fn one_unresponsive_node_reduces_fault_tolerance() {
              5 regions become unavailable if another node fails; start the node, or check its \
              log and network; only if it is permanently lost, add a new node and run `strata store drain 3`"]
     );
+}
+
+#[test]
+fn node_with_the_flags_of_another_cluster_is_not_to_be_started() {
+    let foreign = |id| {
+        let mut node = silent(id);
+        node.verdict.link = Link::Rejected("check --cluster-token and --initial-cluster".into());
+        node
+    };
+    let remedies = |second| {
+        let found = findings(&[node(1, Some(1)), second, foreign(3)], &[]);
+        assert!(!found.iter().any(|one| one.help.contains("start the")));
+        Vec::from_iter(found[0].remedy.choices().map(|it| it.kind.clone()))
+    };
+    use RemedyKind::*;
+    assert_eq!(remedies(node(2, Some(1))), [RestoreDirectory, Replace]);
+    let restorations = [RestoreDirectory, RestoreDirectory, Salvage];
+    assert_eq!(remedies(foreign(2)), restorations);
 }
 
 #[test]

@@ -48,6 +48,9 @@ pub struct StatusPage {
     pub disk: Disk,
     /// The state of the machine's clock.
     pub wall_clock: WallClock,
+    /// Who holds the node's connections, if few are left, or if it has recently refused a client.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub connection_shortage: Option<String>,
 }
 
 impl StatusPage {

@@ -32,6 +32,7 @@ use tonic::Request;
 use crate::overview::Overview;
 use strata_server::DiskSpace;
 use strata_server::PdService;
+use strata_server::Slots;
 use strata_server::SnapshotStreams;
 use strata_server::ToolService;
 use strata_server::config::Config;
@@ -49,6 +50,7 @@ pub(crate) struct HttpState {
     pub(crate) metrics: Arc<ServerMetrics>,
     pub(crate) txn: Arc<TxnService>,
     pub(crate) disk: DiskSpace,
+    pub(crate) slots: Arc<Slots>,
     pub(crate) overview: Arc<Overview>,
     pub(crate) raft_engine: RaftEngineKind,
     pub(crate) started: Instant,
@@ -199,6 +201,7 @@ async fn status(State(state): Shared) -> Response {
             ahead_ms: state.control.wall_clock_ahead_ms(),
             steps: state.metrics.wall_clock_steps.get(),
         },
+        connection_shortage: state.slots.shortage(),
         ..StatusPage::of(&state.control)
     };
     response(json!(page))

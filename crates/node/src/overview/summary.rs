@@ -75,6 +75,7 @@ impl SummaryBuilder {
             self.next = begun + begun.elapsed() * IDLE_FACTOR;
         }
         self.last.connectivity = self.sources.control.connectivity();
+        self.last.connection_shortage = self.sources.slots.shortage().unwrap_or_default();
         self.last.clone()
     }
 
@@ -107,7 +108,6 @@ impl SummaryBuilder {
             old_locks: self.sources.txn.old_locks(),
             has_refused_v1: self.sources.txn.has_refused_v1(),
             oversized: transactions::oversized(&self.sources),
-            connection_shortage: self.sources.slots.shortage().unwrap_or_default(),
             actions: self.sources.callers.actions.list(),
             ambiguous_names: self.sources.callers.ambiguous_names(),
             ..basic

@@ -236,7 +236,7 @@ impl PortServices {
         slot.promote_to_client(caller.name());
         let uses_keys = matches!(cost, Cost::Values | Cost::Batch);
         (uses_keys && slot.is_guest()).then(|| {
-            slot.demote();
+            slot.refuse();
             NO_SLOT
         })
     }

@@ -15,9 +15,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
+use tokio::time::Instant;
 
 use super::unread::Unread;
 
@@ -31,6 +33,11 @@ const RESERVED_MIN: u32 = 24;
 const RESERVED_MAX: u32 = 192;
 /// A shortage is reported once clients hold this share of their slots.
 const SHORTAGE_PERCENT: usize = 90;
+/// A shortage is still reported for this long after it has refused a client. The node closes leaked
+/// connections that stay silent, so a leak has pauses, and the client's user may ask during one.
+const REFUSAL_MEMORY: Duration = Duration::from_secs(30);
+/// Describing a shortage reads the whole table, so a refusal does that at most this often.
+const REFUSAL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The connection slots of a port.
 pub struct Slots {
@@ -54,6 +61,8 @@ struct Table {
     refused: BTreeSet<u64>,
     /// The guests without a certificate that may read pages.
     page_readers: BTreeSet<u64>,
+    /// When a client was last refused, and who held the slots then.
+    last_refusal: Option<(Instant, String)>,
 }
 
 impl Table {
@@ -67,6 +76,27 @@ impl Table {
         if let Some(eviction) = number.and_then(|number| self.remove_guest(number)) {
             eviction.notify_one();
         }
+    }
+
+    /// If clients hold nearly all of their slots, describes the client that holds the most. `verb`
+    /// is "are" or "were".
+    fn shortage(&self, clients_max: u32, verb: &str) -> Option<String> {
+        let used = self.clients.len();
+        if used * 100 < clients_max as usize * SHORTAGE_PERCENT {
+            return None;
+        }
+        let mut counts = BTreeMap::<_, usize>::new();
+        for client in self.clients.values() {
+            *counts.entry(client).or_default() += 1;
+        }
+        let ((address, user), count) = counts.into_iter().max_by_key(|(_, count)| *count)?;
+        let client = match user.as_str() {
+            "" => address.to_string(),
+            user => format!("user {user:?} at {address}"),
+        };
+        Some(format!(
+            "{used} of {clients_max} client connections {verb} open, {count} of them from {client}"
+        ))
     }
 }
 
@@ -126,26 +156,15 @@ impl Slots {
         })
     }
 
-    /// If clients hold nearly all of their slots, describes the client that holds the most.
+    /// Describes who holds the clients' slots, if few are left, or if a client was refused recently.
     pub fn shortage(&self) -> Option<String> {
         let table = self.table.lock();
-        let used = table.clients.len();
-        if used * 100 < self.clients_max as usize * SHORTAGE_PERCENT {
-            return None;
-        }
-        let mut counts = BTreeMap::<_, usize>::new();
-        for client in table.clients.values() {
-            *counts.entry(client).or_default() += 1;
-        }
-        let ((address, user), count) = counts.into_iter().max_by_key(|(_, count)| *count)?;
-        let client = match user.as_str() {
-            "" => address.to_string(),
-            user => format!("user {user:?} at {address}"),
-        };
-        Some(format!(
-            "{used} of {} client connections are open, {count} of them from {client}",
-            self.clients_max
-        ))
+        table.shortage(self.clients_max, "are").or_else(|| {
+            let (at, shortage) = table.last_refusal.as_ref()?;
+            let seconds = at.elapsed().as_secs();
+            (at.elapsed() < REFUSAL_MEMORY)
+                .then(|| format!("a client was refused {seconds} s ago, when {shortage}"))
+        })
     }
 
     /// Waits until all connections are closed.
@@ -199,6 +218,17 @@ impl Slot {
         }
         if table.guests.contains_key(&self.number) {
             table.refused.insert(self.number);
+        }
+    }
+
+    /// Records that the guest cannot use keys, because clients hold all of their slots.
+    pub(crate) fn refuse(&self) {
+        self.demote();
+        let (mut table, now) = (self.slots.table.lock(), Instant::now());
+        if (table.last_refusal.as_ref()).is_none_or(|(at, _)| now >= *at + REFUSAL_INTERVAL)
+            && let Some(shortage) = table.shortage(self.slots.clients_max, "were")
+        {
+            table.last_refusal = Some((now, shortage));
         }
     }
 
@@ -296,6 +326,28 @@ mod tests {
         late.promote_to_client("late");
         assert!(first.is_guest() && !late.is_guest());
         other.promote_to_node();
+        assert_eq!(slots.shortage(), None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn shortage_outlasts_its_connections_only_if_it_has_refused_a_client() {
+        let slots = Slots::new(1);
+        let client = || {
+            let slot = take(&slots);
+            slot.promote_to_client("");
+            slot
+        };
+        drop(client());
+        assert_eq!(slots.shortage(), None);
+        let (leaked, refused) = (client(), client());
+        refused.refuse();
+        drop((leaked, refused));
+        tokio::time::advance(REFUSAL_MEMORY - REFUSAL_INTERVAL).await;
+        assert_eq!(
+            slots.shortage().unwrap(),
+            "a client was refused 29 s ago, when 1 of 1 client connections were open, 1 of them from 127.0.0.1"
+        );
+        tokio::time::advance(REFUSAL_INTERVAL).await;
         assert_eq!(slots.shortage(), None);
     }
 

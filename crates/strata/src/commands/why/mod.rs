@@ -122,6 +122,11 @@ fn print(global: &Global, best: &Diagnosis, moves: Option<SchedulingResponse>) -
         true if !is_known => {
             "not known yet: the node has just started; try again in a few seconds".to_owned()
         }
+        // The survey's warnings give the errors and the advice.
+        true if !best.unreachable.is_empty() => format!(
+            "the cluster is healthy, but clients on this machine cannot reach it at {}",
+            Vec::from_iter(best.unreachable.keys().map(String::as_str)).join(", ")
+        ),
         true => format!(
             "no problems found: {} of {} nodes are responding\nchecked: {CHECKS}",
             why.answering, why.nodes
