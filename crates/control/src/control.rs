@@ -15,7 +15,7 @@ use strata_proto::metapb::Region;
 use strata_proto::pdpb::GetRegionByIdRequest;
 use strata_proto::stratapb::{
     ChangeKeyspaceRequest, ChangeKeyspaceResponse, ClusterDecisions, Connectivity, Pulse,
-    SetApiV1Response,
+    RepairRemedy, SetApiV1Response,
 };
 use strata_raftstore::{Containment, Error, RegionsStamp, RequestHeader};
 use strata_txn::{ClusterView as _, LedRegions};
@@ -86,7 +86,7 @@ impl Control {
             disk: DiskCondition::default(),
             pending_sync: PendingSync::default(),
             containment: Default::default(),
-            repair: RepairState::default(),
+            repair: RepairState::new((String::new(), RepairRemedy::Wait)),
             keyspaces: Keyspaces::default(),
             checksums: store::Checksums::default(),
             led: Default::default(),
@@ -499,6 +499,11 @@ impl Control {
     /// Returns the state of the repair, or instructions for the administrator. Empty if there is no
     /// repair.
     pub fn repair_state(&self) -> String {
-        self.repair.lock().clone()
+        self.repair.lock().0.clone()
+    }
+
+    /// Returns what [`Control::repair_state`] asks of the operator.
+    pub fn repair_remedy(&self) -> RepairRemedy {
+        self.repair.lock().1
     }
 }

@@ -29,6 +29,7 @@ mod keyspaces;
 mod leader;
 mod locator;
 pub mod membership;
+pub mod old_words;
 mod sizes;
 mod store;
 mod usage;

@@ -40,6 +40,7 @@ pub fn summarize(control: &Control, replicas: &Replicas) -> NodeSummary {
         connectivity,
         damage: host.damage().unwrap_or_default(),
         repair: control.repair_state(),
+        repair_remedy: control.repair_remedy().into(),
         strangers: cluster.strangers(host.now()),
         boot: cluster.boot(),
         reverted: cluster.reverted().unwrap_or_default().to_owned(),

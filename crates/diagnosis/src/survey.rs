@@ -14,7 +14,7 @@ pub use strata_control::Clock;
 use strata_net::unpinned;
 use strata_proto::refusal::OTHER_CLUSTER_HERE;
 
-use crate::findings::certificates::OTHERWISE;
+use crate::findings::certificates::fix_first;
 use crate::findings::{self, Condition, Finding, Kind, Remedy, RemedyKind, VerdictReport};
 use crate::flags::quote;
 use crate::pages::status::StatusPage;
@@ -179,6 +179,12 @@ impl Diagnosis {
             endpoint(&self.status.address),
             endpoint(unpinned(&self.address)) + connection_flags,
         );
+        let is_unusable = |one: &&FindingEntry| one.known_kind() == Some(Kind::CertificateUnusable);
+        let uncertified = self
+            .findings()
+            .iter()
+            .find(is_unusable)
+            .and_then(|one| one.store_id);
         for finding in &mut self.page.findings {
             let Some(Finding {
                 kind, mut remedy, ..
@@ -197,15 +203,13 @@ impl Diagnosis {
             if let Some(id) = unheard {
                 if remedy.kind != RemedyKind::RepairNetwork {
                     remedy = Remedy::new(RemedyKind::RepairNetwork, Some(id));
-                    // A bad certificate would explain the silence, so keep that part of the advice.
-                    let kept = finding
-                        .help
-                        .find(OTHERWISE)
-                        .map_or(0, |at| at + OTHERWISE.len());
-                    finding.help.truncate(kept);
-                    finding.help += &format!(
+                    finding.help = format!(
                         "node {id} responds to this machine, so check its network and its log"
                     );
+                    // A bad certificate would explain the silence.
+                    if let Some(id) = uncertified {
+                        finding.help = fix_first(id, &finding.help);
+                    }
                 }
                 remedy.otherwise.clear();
             } else if kind == Kind::CutOff && !remedy.otherwise.is_empty() {
@@ -269,6 +273,8 @@ struct Responses {
     /// The nodes that know that they were removed. They serve no diagnosis.
     removed: Vec<Diagnosis>,
     errors: BTreeMap<String, String>,
+    /// The addresses at which a node of another cluster has responded. Each also has an error.
+    foreign: BTreeSet<String>,
 }
 
 impl Responses {
@@ -325,6 +331,7 @@ impl Responses {
         });
         let status = status.unwrap_or_default();
         if !status.may_belong_to(self.cluster_id) {
+            self.foreign.insert(address.clone());
             self.errors.insert(address, OTHER_CLUSTER_HERE.to_owned());
             return BTreeMap::new();
         }
@@ -425,12 +432,7 @@ pub async fn survey(
     // The nodes at its members' addresses then seem to be in another cluster, although that may be
     // its own. They have responded, so do not advise starting them.
     for (id, address) in members.iter().filter(|_| best.cluster_id().is_none()) {
-        running.extend(
-            (all.errors
-                .get(address)
-                .is_some_and(|error| error == OTHER_CLUSTER_HERE))
-            .then_some(id),
-        );
+        running.extend(all.foreign.contains(address).then_some(id));
     }
     best.refine_remedies(&running, connection_flags);
     let asked = all.responded.iter().chain(&all.removed);
@@ -447,10 +449,8 @@ pub async fn survey(
     }
     let foreign = endpoints
         .iter()
-        .filter(|address| !best.unreachable.contains_key(*address));
-    let foreign = foreign
-        .filter_map(error_of)
-        .filter(|error| error.ends_with(OTHER_CLUSTER_HERE));
+        .filter(|at| all.foreign.contains(*at) && !best.unreachable.contains_key(*at))
+        .filter_map(error_of);
     best.warnings.extend(Vec::from_iter(
         foreign.map(|error| error + ", and is not shown"),
     ));

@@ -90,6 +90,7 @@ pub use schedule::{
     EndedOperator, Handicaps, MoveProgress, OperatorOutcome, Relapses, Settings, spread_leaders,
 };
 pub use split::{AutoSplits, BusyRegion, IdBlock, Split, SplitStep};
+pub use store_files::blocks_replacement;
 pub use stores::{PLACEMENT_LABELS, check_labels, find_record};
 pub use update::Update;
 

@@ -19,7 +19,7 @@ const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
 /// Returns whether a region's damaged stores wait for each other, given whether each voter's store
 /// is damaged. None of them can be replaced unless the other voters are a majority.
-pub(crate) fn blocks_replacement(are_damaged: impl Iterator<Item = bool> + Clone) -> bool {
+pub fn blocks_replacement(are_damaged: impl Iterator<Item = bool> + Clone) -> bool {
     let damaged = are_damaged.clone().filter(|is_damaged| *is_damaged).count();
     damaged >= 2 && 2 * damaged >= are_damaged.count()
 }

@@ -17,7 +17,7 @@ use strata_proto::stratapb::link_quality::Problem;
 
 use super::verdict::reverted_reason;
 use super::{Condition, HANGING_SYNC, Link, SLOW_SYNC, State, Store};
-use crate::membership::Refusal;
+use crate::membership::Cause;
 
 /// The stores of a new cluster begin to send pulses at different times, and the last would look
 /// silent. For this long after this store's first pulse, a connected store that has never sent one
@@ -244,22 +244,22 @@ impl State {
                 };
                 format!("node {id} is running, but no node can reach it at {address} ({error})")
             }
-            Condition::Silent => match link.refusal() {
+            Condition::Silent => match link.cause() {
                 None => format!("node {id} at {address} is not responding ({error})"),
-                Some(Refusal::Emptied(store)) if store == id => {
+                Some(Cause::Emptied(store)) if store == id => {
                     format!("node {id} at {address} is running, but has lost its data directory")
                 }
-                Some(Refusal::OtherStore(other)) => {
+                Some(Cause::OtherStore(other)) => {
                     format!(
                         "store {id} is not running, and store {other} has taken its address {address}"
                     )
                 }
-                Some(Refusal::OtherFlags) => {
+                Some(Cause::OtherFlags(_)) => {
                     format!(
                         "store {id} is missing, because the node at {address} runs with the bootstrap flags of another cluster"
                     )
                 }
-                Some(Refusal::Unconfirmed) => {
+                Some(Cause::Unconfirmed(_)) => {
                     format!(
                         "node {id} at {address} is running, but reaches no member that it knows ({error})"
                     )

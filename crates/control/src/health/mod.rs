@@ -32,7 +32,7 @@ use strata_proto::stratapb::{Connectivity, LinkQuality, Pulse, StoreHealth, Stor
 use strata_raftstore::{Liveness, Progress};
 use strata_scheduler::{Absence, Handicaps};
 
-use crate::membership::Refusal;
+use crate::membership::{Cause, Refusal};
 use pulses::Pulses;
 pub use verdict::{Condition, Diagnosis, Problem, Verdict};
 
@@ -53,7 +53,7 @@ const LAG_MAX: Duration = Duration::from_secs(5);
 /// this time may be no better (see [`Health::stalled_alike`]).
 const STALL_MEMORY: Duration = Duration::from_secs(60);
 
-/// The state of this store's stream to another store. Each string is the last error.
+/// The state of this store's stream to another store. A failed one holds the last error.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Link {
     /// No attempt to connect has ended yet.
@@ -64,7 +64,7 @@ pub enum Link {
     /// No process is listening at the store's address.
     Refused(String),
     /// A process responds, but it or this store has rejected the handshake.
-    Rejected(String),
+    Rejected(Refusal),
     /// The stream has failed in any other way.
     Broken(String),
 }
@@ -73,9 +73,9 @@ impl Link {
     /// Returns why the handshake failed, if a process runs at the store's address but is not
     /// connected.
     #[must_use]
-    pub fn refusal(&self) -> Option<Refusal> {
+    pub fn cause(&self) -> Option<Cause> {
         match self {
-            Link::Rejected(reason) => Some(Refusal::parse(reason)),
+            Link::Rejected(refusal) => Some(refusal.cause),
             _ => None,
         }
     }
@@ -86,7 +86,8 @@ impl Link {
     pub fn error(&self) -> &str {
         match self {
             Link::Untried | Link::Open => "",
-            Link::Refused(error) | Link::Rejected(error) | Link::Broken(error) => error,
+            Link::Refused(error) | Link::Broken(error) => error,
+            Link::Rejected(refusal) => &refusal.reason,
         }
     }
 }

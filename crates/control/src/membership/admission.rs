@@ -11,8 +11,7 @@
 
 use std::collections::BTreeSet;
 
-use super::Cluster;
-use super::refusal::{LOST_MARKER, REMOVED_MARKER};
+use super::{Cause, Cluster};
 
 /// Whether this store may take part in Raft yet.
 #[derive(Default)]
@@ -40,9 +39,9 @@ impl Admission {
     /// Records that a store has refused this store's handshake. The sender may belong to another
     /// cluster, and a new directory has no records by which to tell. The refusal is therefore not
     /// persisted, and does not prevent the admission.
-    pub(super) fn on_refused(&mut self, reason: &str) {
+    pub(super) fn on_refused(&mut self, own_id: u64, cause: Cause) {
         self.is_refused = true;
-        self.is_emptied |= reason.contains(LOST_MARKER) || reason.contains(REMOVED_MARKER);
+        self.is_emptied |= [Cause::Emptied(own_id), Cause::Removed(own_id)].contains(&cause);
     }
 }
 

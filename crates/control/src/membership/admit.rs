@@ -83,7 +83,7 @@ impl Cluster {
             // Accept reports from a drained store. The responses inform that store of its removal
             // and list the remaining members.
             Some(_) if is_removed => Ok(()),
-            Some(refusal) => Err(CallError::Invalid(refusal)),
+            Some(refusal) => Err(CallError::invalid(refusal)),
             None if self.is_accepted(reports.boot) => Ok(()),
             None => Err(CallError::invalid("the sender has passed no handshake")),
         }

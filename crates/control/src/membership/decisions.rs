@@ -27,8 +27,9 @@ use strata_proto::stratapb::{AccessPolicy, ClusterDecisions, StoreIdent, StoreRe
 use strata_raftstore::{ClusterLevel, FLOOR_LEVEL};
 use strata_scheduler::{REMOVED_STORES_MAX, client_cluster_id, find_record};
 
-use super::refusal::SUPERSEDED_MARKER;
+use super::{Cause, Refusal};
 use super::{Cluster, write_decisions};
+use crate::old_words::SUPERSEDED_MARKER;
 
 /// The decisions that this store has synced, and what it derives from them.
 pub(super) struct Decisions {
@@ -168,7 +169,7 @@ impl Cluster {
     /// store's.
     fn merged(&self, remote: &ClusterDecisions) -> Result<Option<ClusterDecisions>, String> {
         let known = self.decisions();
-        check_same_cluster(&self.ident, &known, remote)?;
+        check_same_cluster(&self.ident, &known, remote).map_err(|it| it.reason)?;
         let mut next = merge_decisions(&known, remote, self.process.level())?;
         (next.access).take_if(|access| access.version <= self.access_version());
         if next.left_out.contains(&self.store_id) && !known.left_out.contains(&self.store_id) {
@@ -226,13 +227,18 @@ pub(super) fn check_same_cluster(
     own: &StoreIdent,
     known: &ClusterDecisions,
     remote: &ClusterDecisions,
-) -> Result<(), String> {
+) -> Result<(), Refusal> {
     let id = own.store_id;
     let version = |of: &ClusterDecisions| of.stores.as_ref().map(|list| list.version);
     Err(match standing(remote, id, own.incarnation) {
-        Standing::Superseded => format!("it knows store {id}{SUPERSEDED_MARKER}"),
-        Standing::Unlisted if version(remote) > version(known) => format!("it lacks store {id}"),
-        _ if contradict(known, remote) => "the store lists conflict".to_owned(),
+        Standing::Superseded => Refusal::new(
+            Cause::Emptied(id),
+            format!("it knows store {id}{SUPERSEDED_MARKER}"),
+        ),
+        Standing::Unlisted if version(remote) > version(known) => {
+            format!("it lacks store {id}").into()
+        }
+        _ if contradict(known, remote) => "the store lists conflict".to_owned().into(),
         Standing::Unlisted | Standing::Listed => return Ok(()),
     })
 }

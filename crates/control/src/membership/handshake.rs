@@ -18,12 +18,12 @@ use strata_proto::stratapb::{JoinResponse, StoreHello, StoreReply};
 
 use super::decisions::listed;
 use super::records::write_incarnation;
-use super::refusal::{FLAGS_MARKER, FORMED_MARKER, MISADDRESSED_MARKER, TIMEOUT_MARKER};
 use super::verdict::{
     Case, HandshakePeer, HandshakeVerdict, Knowledge, check_fit, check_incarnation, judge,
 };
 use super::witness::Runs;
-use super::{Cluster, boot_of};
+use super::{Cause, Cluster, Refusal, boot_of};
+use crate::old_words::{FLAGS_MARKER, FORMED_MARKER, MISADDRESSED_MARKER, TIMEOUT_MARKER};
 
 /// Why a handshake failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -31,10 +31,10 @@ pub enum HandshakeError {
     /// The other store refused the handshake, or its identity is not the one that this store
     /// expects.
     #[error("{0}")]
-    Rejected(String),
+    Rejected(Refusal),
     /// This store refuses the other one.
     #[error("{0}")]
-    Unwanted(String),
+    Unwanted(Refusal),
     /// The admission could not be persisted.
     #[error("{0}")]
     NotPersisted(String),
@@ -66,18 +66,19 @@ impl Cluster {
         let refusal = match checked.and_then(|()| self.meet(&hello.into(), heard)) {
             Ok(()) => {
                 self.accept_process(hello.store_id, &hello.address, boot_of(&hello.testimony));
-                String::new()
+                None
             }
             // These refusals say that one of the two stores lacks steps. The sender may have to
             // mark itself as reverted, but must first check that this store is not from a copy. It
             // therefore gets a full response, with this store's testimony.
-            Err((Case::Diverged | Case::Older | Case::Reverted, reason)) => reason,
-            Err((case, reason)) => return self.refuse(hello, case, reason),
+            Err((Case::Diverged | Case::Older | Case::Reverted, refusal)) => Some(refusal),
+            Err((case, refusal)) => return self.refuse(hello, case, refusal),
         };
         StoreReply {
             store_id: self.store_id,
             incarnation: self.incarnation,
-            refusal,
+            cause: refusal.as_ref().map(|it| it.cause),
+            refusal: refusal.map(|it| it.reason).unwrap_or_default(),
             testimony: Some(self.testimony(hello.store_id)),
             address: self.process.store.address.clone(),
             original: String::new(),
@@ -93,9 +94,10 @@ impl Cluster {
         self.check_hello(hello).is_ok() && self.judge(&hello.into(), heard, |_| ()).is_ok()
     }
 
-    fn refuse(&self, hello: &StoreHello, case: Case, refusal: String) -> StoreReply {
+    fn refuse(&self, hello: &StoreHello, case: Case, refusal: Refusal) -> StoreReply {
         let mut reply = StoreReply {
-            refusal,
+            cause: Some(refusal.cause),
+            refusal: refusal.reason,
             ..StoreReply::default()
         };
         if let Case::Clone(original) = case
@@ -126,8 +128,9 @@ impl Cluster {
         reply: &StoreReply,
         heard: &[JoinResponse],
     ) -> Result<(), HandshakeError> {
-        if !reply.refusal.is_empty() && reply.testimony.is_none() {
-            self.admission.lock().on_refused(&reply.refusal);
+        let mut refusal = Refusal::of(reply);
+        if let Some(refusal) = refusal.take_if(|_| reply.testimony.is_none()) {
+            (self.admission.lock()).on_refused(self.store_id, refusal.cause);
             if let Some(removal) = &reply.decisions
                 && self.is_home(store_id, reply)
             {
@@ -140,23 +143,26 @@ impl Cluster {
                 // Ignore a failed merge, because the next refusal carries the decisions again.
                 let _ = self.merge(removal.at_removal.as_deref().unwrap_or(removal));
             }
-            return Err(HandshakeError::Rejected(reply.refusal.clone()));
+            return Err(HandshakeError::Rejected(refusal));
         }
         if reply.store_id != store_id {
-            return Err(HandshakeError::Rejected(format!(
-                "store {} responded at the address of store {store_id}",
-                reply.store_id
-            )));
+            return Err(HandshakeError::Rejected(
+                format!(
+                    "store {} responded at the address of store {store_id}",
+                    reply.store_id
+                )
+                .into(),
+            ));
         }
         let peer = HandshakePeer::from(reply);
         self.check_release(&peer);
         let unwanted = |(_, reason)| HandshakeError::Unwanted(reason);
-        if !reply.refusal.is_empty() {
+        if let Some(refusal) = refusal {
             let verdict = self.judge(&peer, heard, |_| ());
             verdict
                 .or_else(|refusal| self.on_refusal(&peer, refusal))
                 .map_err(unwanted)?;
-            return Err(HandshakeError::Rejected(reply.refusal.clone()));
+            return Err(HandshakeError::Rejected(refusal));
         }
         self.meet(&peer, heard).map_err(unwanted)?;
         (self.on_recorded_by(store_id)).map_err(HandshakeError::NotPersisted)
@@ -239,35 +245,40 @@ impl Cluster {
     }
 
     /// Records what a refusal says about this store or the peer, and returns it.
-    fn on_refusal(&self, peer: &HandshakePeer, (case, reason): (Case, String)) -> HandshakeVerdict {
+    fn on_refusal(
+        &self,
+        peer: &HandshakePeer,
+        (case, refusal): (Case, Refusal),
+    ) -> HandshakeVerdict {
         match case {
             Case::Reverted => {
                 let evidence = format!("store {} has seen a later state of this store", peer.id);
                 self.reverted_flag().mark(evidence);
-                self.save_runs(false).map_err(|why| (Case::Unfit, why))?;
+                self.save_runs(false)
+                    .map_err(|why| (Case::Unfit, why.into()))?;
             }
             Case::Removed => {
                 if let Some(known) = peer.decisions.iter().find_map(|it| it.at_removal.as_ref()) {
-                    self.merge(known).map_err(|why| (Case::Unfit, why))?;
+                    self.merge(known).map_err(|why| (Case::Unfit, why.into()))?;
                 }
             }
             Case::Superseded => {
                 self.is_superseded.store(true, Ordering::Relaxed);
                 self.changed.notify(usize::MAX);
             }
-            _ => self.report_stranger(peer, &case, &reason),
+            _ => self.report_stranger(peer, &case, &refusal.reason),
         }
-        Err((case, reason))
+        Err((case, refusal))
     }
 
     /// Persists the decisions of an accepted peer, and its incarnation unless the store list has it.
-    fn record_member(&self, peer: &HandshakePeer) -> Result<(), String> {
+    fn record_member(&self, peer: &HandshakePeer) -> Result<(), Refusal> {
         let id = peer.id;
         self.merge(peer.decisions.as_ref().unwrap_or(&Default::default()))?;
         // The merge keeps the newer of the two store lists. If that is this store's own, the peer
         // may still be missing from it.
         if !self.is_member(id) {
-            return Err(format!("store {id} is not a peer in this cluster"));
+            return Err(format!("store {id} is not a peer in this cluster").into());
         }
         self.reach_floor()?;
         // Hold the lock during the write, so that concurrent handshakes cannot each record their own.
@@ -288,51 +299,57 @@ impl Cluster {
     }
 
     /// Returns the reason to refuse a store that supports cluster levels up to `level`, if there is one.
-    pub fn refusal(&self, store_id: u64, level: u64) -> Option<String> {
+    pub fn refusal(&self, store_id: u64, level: u64) -> Option<Refusal> {
         check_fit(&self.decisions(), store_id, level).err()
     }
 
     /// Returns the reason to close a stream with the process `boot` of a store, if there is one.
     /// Open streams must check this periodically.
-    pub fn stream_refusal(&self, store_id: u64, level: u64, boot: u64) -> Option<String> {
+    pub fn stream_refusal(&self, store_id: u64, level: u64, boot: u64) -> Option<Refusal> {
         self.refusal(store_id, level).or_else(|| {
             let is_current =
                 self.book.accepted_boot(store_id) == boot && self.address(store_id).is_some();
-            (!is_current).then(|| format!("this store or store {store_id} has another process"))
+            (!is_current)
+                .then(|| format!("this store or store {store_id} has another process").into())
         })
     }
 
     /// Refuses a handshake that comes from another cluster or is addressed to another store. Also
     /// refuses a sender with a different election timeout, because the mismatch would make leader
     /// leases unsafe.
-    pub(super) fn check_hello(&self, hello: &StoreHello) -> Result<(), String> {
+    pub(super) fn check_hello(&self, hello: &StoreHello) -> Result<(), Refusal> {
         if hello.cluster_id != self.cluster_id {
-            let formed = if self.has_formed() { FORMED_MARKER } else { "" };
-            return Err(format!(
-                "store {} belongs to cluster {:016x}, but this is store {} of cluster {:016x}{formed}; \
+            let is_member = self.has_formed();
+            let formed = if is_member { FORMED_MARKER } else { "" };
+            return Err(Refusal::new(
+                Cause::OtherFlags(is_member),
+                format!(
+                    "store {} belongs to cluster {:016x}, but this is store {} of cluster {:016x}{formed}; \
                  {FLAGS_MARKER}, or use --join to add a node to a running cluster",
-                hello.store_id, hello.cluster_id, self.store_id, self.cluster_id
+                    hello.store_id, hello.cluster_id, self.store_id, self.cluster_id
+                ),
             ));
         }
         if hello.to_store_id != self.store_id {
-            return Err(format!(
-                "store {} expected store {} at the address of store {}{MISADDRESSED_MARKER}, unless one has replaced the other",
-                hello.store_id, hello.to_store_id, self.store_id
+            return Err(Refusal::new(
+                Cause::OtherStore(self.store_id),
+                format!(
+                    "store {} expected store {} at the address of store {}{MISADDRESSED_MARKER}, unless one has replaced the other",
+                    hello.store_id, hello.to_store_id, self.store_id
+                ),
             ));
         }
         check_fit(&self.decisions(), hello.store_id, hello.level)?;
         let may_have_joined =
             (hello.decisions.iter()).any(|it| listed(it, hello.store_id).is_some());
         if hello.store_id == self.store_id || !(self.is_member(hello.store_id) || may_have_joined) {
-            return Err(format!(
-                "store {} is not a peer in this cluster",
-                hello.store_id
-            ));
+            return Err(format!("store {} is not a peer in this cluster", hello.store_id).into());
         }
         self.check_election_timeout(
             &format!("store {}", hello.store_id),
             hello.election_timeout_us,
         )
+        .map_err(|reason| Refusal::new(Cause::OtherTimeout(0), reason))
     }
 
     /// Checks that another store has the same election timeout as this store. Leader leases are

@@ -63,7 +63,7 @@ pub use clones::{boot_of, check_not_running};
 pub use handshake::HandshakeError;
 pub use join::{Dialer, Joined, Joiner};
 pub use records::{BOOTSTRAPPED_RAW, Records, mark_new_cluster, read_decisions, write_decisions};
-pub use refusal::Refusal;
+pub use refusal::{Cause, Refusal};
 
 /// What a process tells other stores about itself.
 #[derive(Clone, Debug)]

@@ -16,6 +16,8 @@ use strata_storage::{Engines, Fault, MemEngine, ReadView, WriteBatch};
 
 use super::decisions::{Standing, contradict, standing};
 use super::*;
+use crate::old_words;
+use strata_proto::stratapb::StoreReply;
 
 static NEXT_BOOT: AtomicU64 = AtomicU64::new(1);
 
@@ -156,6 +158,25 @@ fn store_is_not_admitted_until_persisting_succeeds() {
 }
 
 #[test]
+fn cause_of_a_refusal_is_read_from_its_words_only_if_it_has_no_code() {
+    for (sent, read) in [
+        (None, Cause::Emptied(1)),
+        (Some(Cause::Other(0)), Cause::Other(0)),
+    ] {
+        let one = store(1);
+        connect(&one, &store(3)).unwrap();
+        let reply = StoreReply {
+            refusal: "store 1 lost its data directory".to_owned(),
+            cause: sent,
+            ..StoreReply::default()
+        };
+        let error = one.check_reply(2, &reply, &[]).unwrap_err();
+        assert!(matches!(error, HandshakeError::Rejected(it) if it.cause == read));
+        assert_eq!(one.is_rejected(), sent.is_none());
+    }
+}
+
+#[test]
 fn only_the_first_incarnation_of_a_store_is_accepted_even_after_a_restart() {
     let engines = directory(1, 10);
     connect(&store(2), &start(&engines)).unwrap();
@@ -186,7 +207,13 @@ fn bad_input_handshake_is_refused_if_its_cluster_id_store_id_or_level_is_wrong()
     let refusal = |change: &dyn Fn(&mut StoreHello)| {
         let mut hello = two.hello(1, 0);
         change(&mut hello);
-        one.on_hello(&hello, &[], 0).refusal
+        let StoreReply { refusal, cause, .. } = one.on_hello(&hello, &[], 0);
+        // A node of release 0.8.0 must find the same cause in the words.
+        assert_eq!(
+            cause,
+            (!refusal.is_empty()).then(|| old_words::cause(&refusal))
+        );
+        refusal
     };
     assert!(refusal(&|h| h.cluster_id = 8).contains("--cluster-token"));
     assert!(refusal(&|h| h.to_store_id = 3).contains("--initial-cluster"));

@@ -49,10 +49,11 @@ use strata_raftstore::FLOOR_LEVEL;
 
 use super::clones::{boot_of, clone_refusal, is_from};
 use super::decisions::{Standing, check_same_cluster, listed, merge_decisions, standing};
-use super::refusal::{
+use super::witness::{Runs, continues, is_accused, is_served_process};
+use super::{Cause, Refusal};
+use crate::old_words::{
     LOST_MARKER, OUTDATED_MARKER, REMOVED_MARKER, REVERTED_MARKER, UNCONFIRMED_MARKER,
 };
-use super::witness::{Runs, continues, is_accused, is_served_process};
 
 /// What a process presents, on either side of a handshake.
 pub(super) struct HandshakePeer<'a> {
@@ -123,14 +124,14 @@ pub(super) enum Case {
 }
 
 /// Accepts a peer, or refuses it with a reason that both stores log.
-pub(super) type HandshakeVerdict = Result<(), (Case, String)>;
+pub(super) type HandshakeVerdict = Result<(), (Case, Refusal)>;
 
 pub(super) fn judge(own: &Knowledge, peer: &HandshakePeer) -> HandshakeVerdict {
     let (own_id, id, address) = (own.ident.store_id, peer.id, peer.address);
     if own.is_avoided {
         return Err((
             Case::Unfit,
-            format!("this process is a clone of store {own_id}"),
+            format!("this process is a clone of store {own_id}").into(),
         ));
     }
     check_fit(own.decisions, id, peer.level).map_err(|reason| (Case::Unfit, reason))?;
@@ -153,24 +154,34 @@ pub(super) fn judge(own: &Knowledge, peer: &HandshakePeer) -> HandshakeVerdict {
         let reason = format!(
             "{UNCONFIRMED_MARKER} {id} at {address}, which may have joined a copy of the cluster (if it is a member, restart store {own_id} with --join {join})"
         );
-        return Err((Case::Stranger, reason));
+        return Err((Case::Stranger, Refusal::new(Cause::Unconfirmed(id), reason)));
     }
     check_runs(own, peer)
 }
 
 /// Refuses a store that was removed, or whose binary supports only cluster levels up to `level`.
-pub(super) fn check_fit(known: &ClusterDecisions, store_id: u64, level: u64) -> Result<(), String> {
+pub(super) fn check_fit(
+    known: &ClusterDecisions,
+    store_id: u64,
+    level: u64,
+) -> Result<(), Refusal> {
     if known.left_out.contains(&store_id) {
-        return Err(format!(
-            "store {store_id}{REMOVED_MARKER} with `strata store forget` or `drain` and \
+        return Err(Refusal::new(
+            Cause::Removed(store_id),
+            format!(
+                "store {store_id}{REMOVED_MARKER} with `strata store forget` or `drain` and \
              cannot come back; join it again with an empty data directory"
+            ),
         ));
     }
     let needed = known.level.max(FLOOR_LEVEL);
     if level < needed {
-        return Err(format!(
-            "store {store_id}{OUTDATED_MARKER} {level}, but the cluster is at {needed}; \
+        return Err(Refusal::new(
+            Cause::Outdated(store_id),
+            format!(
+                "store {store_id}{OUTDATED_MARKER} {level}, but the cluster is at {needed}; \
              run the same version as the other nodes"
+            ),
         ));
     }
     Ok(())
@@ -189,13 +200,16 @@ pub(super) fn is_unknown(known: &ClusterDecisions, others: &[u64], peer: &Handsh
 
 /// Refuses a member that returns with another data directory than the `known` one. It may have
 /// forgotten votes and acknowledged entries, so Raft must not count it as the same voter.
-pub(super) fn check_incarnation(known: Option<u64>, peer: &HandshakePeer) -> Result<(), String> {
+pub(super) fn check_incarnation(known: Option<u64>, peer: &HandshakePeer) -> Result<(), Refusal> {
     let (id, found) = (peer.id, peer.incarnation);
     match known {
-        Some(known) if known != found && !planted!(IncarnationNotChecked) => Err(format!(
-            "store {id}{LOST_MARKER}: found incarnation {found:016x}, expected \
+        Some(known) if known != found && !planted!(IncarnationNotChecked) => Err(Refusal::new(
+            Cause::Emptied(id),
+            format!(
+                "store {id}{LOST_MARKER}: found incarnation {found:016x}, expected \
              {known:016x}; start it on its original directory, or empty this one and start it with \
              --join and without --id (docs/operating.md)"
+            ),
         )),
         _ => Ok(()),
     }
@@ -210,7 +224,7 @@ fn check_only_process(own: &Knowledge, peer: &HandshakePeer) -> HandshakeVerdict
         return match &found.process {
             Some(original) if original.boot != boot && !found.is_copy => {
                 let reason = clone_refusal(id, &original.address, address);
-                Err((Case::Clone(Some(original.address.clone())), reason))
+                Err((Case::Clone(Some(original.address.clone())), reason.into()))
             }
             _ => Ok(()),
         };
@@ -222,7 +236,7 @@ fn check_only_process(own: &Knowledge, peer: &HandshakePeer) -> HandshakeVerdict
             "store {id} is still connected at {}, so the process at {address} must wait; stop it if it is a clone",
             rival.address
         );
-        Err((Case::Clone(None), reason))
+        Err((Case::Clone(None), reason.into()))
     })
 }
 
@@ -232,7 +246,7 @@ fn check_decisions(
     peer: &HandshakePeer,
     remote: &ClusterDecisions,
 ) -> HandshakeVerdict {
-    if let Err(reason) = check_same_cluster(own.ident, own.decisions, remote) {
+    if let Err(Refusal { cause, reason }) = check_same_cluster(own.ident, own.decisions, remote) {
         let (id, address) = (peer.id, peer.address);
         // The two lists conflict, so one side is left from an earlier cluster. `Superseded` stops this
         // node permanently, and a leftover node must not do that to a working cluster. This store
@@ -243,9 +257,9 @@ fn check_decisions(
             _ => Case::Stranger,
         };
         let reason = format!("store {id} at {address} belongs to another cluster: {reason}");
-        return Err((case, reason));
+        return Err((case, Refusal { cause, reason }));
     }
-    let merged = merge_decisions(own.decisions, remote, own.level);
+    let merged = merge_decisions(own.decisions, remote, own.level).map_err(Refusal::from);
     let checked = merged.and_then(|merged| check_fit(&merged, peer.id, peer.level));
     checked.map_err(|reason| match is_credible(own, peer, remote) {
         true => (Case::Removed, reason),
@@ -314,13 +328,16 @@ fn check_runs(own: &Knowledge, peer: &HandshakePeer) -> HandshakeVerdict {
     let other = peer.testimony.as_ref();
     let is_older = other.is_some_and(|other| own.runs.is_older(id, peer.incarnation, other));
     let seen = other.and_then(|other| other.seen.as_ref());
-    let older = |id| format!("store {id}{REVERTED_MARKER}; `strata why` shows the repair");
+    let older = |id| {
+        let reason = format!("store {id}{REVERTED_MARKER}; `strata why` shows the repair");
+        Refusal::new(Cause::Reverted(id), reason)
+    };
     match (is_older, is_accused(seen, own.ident, &own.testimony)) {
         (true, true) => {
             let reason = format!(
                 "store {id} at {address} and store {own_id} have diverged: one of them has run in a copy of the cluster"
             );
-            Err((Case::Diverged, reason))
+            Err((Case::Diverged, reason.into()))
         }
         (true, false) => Err((Case::Older, older(id))),
         (false, false) if !own.testimony.is_reverted => Ok(()),

@@ -15,7 +15,8 @@ use parking_lot::Mutex;
 use slog::{Logger, info};
 use strata_proto::stratapb::replace_store_response::State;
 use strata_proto::stratapb::{
-    ReplaceStoreRequest, ReplaceStoreResponse, SchedulingRequest, StoreIdent, StoreList,
+    RepairRemedy, ReplaceStoreRequest, ReplaceStoreResponse, SchedulingRequest, StoreIdent,
+    StoreList,
 };
 use strata_scheduler::find_record;
 
@@ -145,8 +146,9 @@ impl DamagedStore<'_> {
     }
 }
 
-/// A one-line description of this node's repair. Empty if there is no repair.
-pub(crate) type RepairState = Mutex<String>;
+/// A one-line description of this node's repair, and what it asks of the operator. The description is
+/// empty if there is no repair.
+pub(crate) type RepairState = Mutex<(String, RepairRemedy)>;
 
 /// Waits until this store is damaged or reverted.
 pub(crate) async fn await_damage(context: &Context) {
@@ -184,10 +186,14 @@ pub(crate) async fn await_removal(
             checked_address: Some(&cluster.process.store.address),
         };
         let waits = |reason| format!("the node rebuilds its data once that is safe: {reason}");
+        let mut remedy = RepairRemedy::Wait;
         let line = match store.ask(dialer).await {
             Ok(response) => match response.state() {
                 State::Granted => return others,
-                State::NoSpace => store.commands(),
+                State::NoSpace => {
+                    remedy = RepairRemedy::Replace;
+                    store.commands()
+                }
                 State::Verifying | State::Blocked => waits(response.reason),
             },
             Err(CallError::Invalid(reason)) => {
@@ -195,7 +201,7 @@ pub(crate) async fn await_removal(
             }
             Err(error) => waits(error.to_string()),
         };
-        if std::mem::replace(&mut *state.lock(), line.clone()) != line {
+        if std::mem::replace(&mut *state.lock(), (line.clone(), remedy)).0 != line {
             info!(context.logger, "the store is damaged"; "repair" => line);
         }
     }
@@ -215,7 +221,7 @@ pub(crate) async fn await_rebuilt(locator: &Locator, state: &RepairState, old_id
         // If this replacement store is damaged too, `state` describes the repair of that new
         // damage, which is more urgent. Do not overwrite `state` in that case.
         if let Some(left) = left.filter(|_| host.damage().is_none()) {
-            *state.lock() = match left {
+            state.lock().0 = match left {
                 0 => String::new(),
                 _ => format!("rebuilding the replicas of damaged store {old_id}: {left} left"),
             };

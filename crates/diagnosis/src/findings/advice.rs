@@ -7,7 +7,8 @@
 use std::collections::BTreeSet;
 
 use strata_control::Condition;
-use strata_control::membership::Refusal;
+use strata_control::membership::Cause;
+use strata_scheduler::blocks_replacement;
 
 use super::{Finding, Kind, NodeView, Remedy, RemedyKind, finding};
 use crate::evidence::Standing;
@@ -83,6 +84,17 @@ impl Advisor<'_> {
         }
     }
 
+    /// Returns whether a region of `node` has so many damaged replicas that none can be replaced, and no
+    /// intact store to which one can move.
+    pub fn needs_spare(&self, node: &NodeView) -> bool {
+        let is_damaged = |it: &NodeView| it.has(Condition::Damaged) || it.has(Condition::Reverted);
+        node.groups.iter().any(|group| {
+            let is_voter = |it: &&NodeView| group.voters.contains(&it.store_id);
+            blocks_replacement(self.nodes.iter().filter(is_voter).map(is_damaged))
+                && self.staying(0).all(|it| is_voter(&it) || is_damaged(it))
+        })
+    }
+
     /// If a store is too full to send a snapshot, returns the remedy of freeing space on it. Adding
     /// a node would not help, because the new node could not get that snapshot either.
     fn make_room(&self) -> Option<Remedy> {
@@ -128,7 +140,7 @@ impl Advisor<'_> {
     /// Returns the finding for a node that no other node hears. `cause` is the verdict's reason.
     pub fn silent(&self, node: &NodeView, cause: String) -> Finding {
         let id = node.store_id;
-        let refusal = node.verdict.link.refusal();
+        let refusal = node.verdict.link.cause();
         let successor = self.staying(id).find(|other| other.address == node.address);
         let is_replaced = successor.is_some();
         // A refusal says that some store has lost its data directory, but it can name the wrong
@@ -136,11 +148,11 @@ impl Advisor<'_> {
         // the real member. So `node` also counts as emptied if the refusal names another store, but
         // `node` itself reports that it is not serving.
         let is_emptied = match refusal {
-            Some(Refusal::Emptied(store)) => store == id || node.is_unready(),
+            Some(Cause::Emptied(store)) => store == id || node.is_unready(),
             _ => false,
         };
         let kind = match refusal {
-            None | Some(Refusal::OtherStore(_) | Refusal::OtherFlags | Refusal::Unconfirmed) => {
+            None | Some(Cause::OtherStore(_) | Cause::OtherFlags(_) | Cause::Unconfirmed(_)) => {
                 Kind::NodeSilent
             }
             Some(_) => Kind::NodeRefused,
@@ -172,7 +184,7 @@ impl Advisor<'_> {
         }
         // A node that was cut off while this store joined has never heard of it, and refuses it.
         // Neither node is misconfigured. The refusal ends once that node reaches an older member.
-        if refusal == Some(Refusal::Unconfirmed) {
+        if matches!(refusal, Some(Cause::Unconfirmed(_))) {
             let help = format!(
                 "check the network between node {id} and the other nodes; if it works, follow the advice in the refusal"
             );
@@ -183,7 +195,7 @@ impl Advisor<'_> {
         // A node cannot open this store's directory with other flags, so it runs on another one. A
         // start would find the address taken. That node may serve another cluster's clients, so only
         // the operator can decide to stop it.
-        if refusal == Some(Refusal::OtherFlags) && (is_needed || !is_draining) {
+        if matches!(refusal, Some(Cause::OtherFlags(_))) && (is_needed || !is_draining) {
             let mut help = format!(
                 "stop that node unless another cluster needs it, and run node {id} on its original \
                  directory with this cluster's flags, at another address if necessary"
@@ -277,10 +289,10 @@ pub(super) fn start(node: &NodeView) -> Remedy {
 
 /// Adds the advice for a node that is refused because it is configured differently from the others.
 /// If the refusal shows that its election timeout or its version differs, the advice names that.
-pub(super) fn mismatched(found: Finding, refusal: Option<Refusal>) -> Finding {
+pub(super) fn mismatched(found: Finding, refusal: Option<Cause>) -> Finding {
     let change = match refusal {
-        Some(Refusal::OtherTimeout) => "raft.tick-interval and raft.election-ticks",
-        Some(Refusal::Outdated(_)) => "version",
+        Some(Cause::OtherTimeout(_)) => "raft.tick-interval and raft.election-ticks",
+        Some(Cause::Outdated(_)) => "version",
         _ => {
             let help = "leave the other nodes running, and correct what the refusal names; see 'A node starts \
                 but does not join' in the manual";

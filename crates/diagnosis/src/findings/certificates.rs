@@ -2,8 +2,10 @@
 
 use super::{Finding, Kind, NodeView, finding};
 
-/// Separates the advice to fix a certificate from the finding's usual advice, which follows it.
-pub(crate) const OTHERWISE: &str = "; if the problem persists, ";
+/// Returns the advice to fix a node's certificate before following `help`.
+pub(crate) fn fix_first(store_id: u64, help: &str) -> String {
+    format!("fix the certificate of node {store_id}; if the problem persists, {help}")
+}
 
 /// Adds the certificate problems that nodes report. Must run last, because it amends the advice of
 /// other findings.
@@ -50,10 +52,7 @@ pub(super) fn add(nodes: &[NodeView], found: &mut Vec<Finding>) {
                     | Kind::NodeSilent
                     | Kind::LinkCut
             ) {
-                finding.help = format!(
-                    "fix the certificate of node {id}{OTHERWISE}{}",
-                    finding.help
-                );
+                finding.help = fix_first(id, &finding.help);
             }
         }
     }

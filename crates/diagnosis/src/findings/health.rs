@@ -1,7 +1,7 @@
 //! Turns verdicts into findings. Summaries only add details.
 
-use strata_control::{Condition, Problem};
-use strata_proto::stratapb::{CutLink, NodeSummary};
+use strata_control::{Condition, Problem, old_words};
+use strata_proto::stratapb::{CutLink, NodeSummary, RepairRemedy};
 
 use super::advice::Advisor;
 use super::{Finding, Kind, NodeView, Remedy, RemedyKind, VerdictReport, capacity, finding};
@@ -126,12 +126,10 @@ pub(super) fn add(advisor: &Advisor, node: &NodeView, at_risk: u64, found: &mut 
                     new.remedy.kind = RemedyKind::RestoreDirectory;
                 } else if advisor.standing.is_paused {
                     new.remedy = advisor.let_moves_proceed();
-                } else if summary.repair.contains("strata store drain") {
-                    // The damaged node itself advises a drain. It does so if it cannot rebuild its
-                    // data, and has seen that the other replicas are intact.
+                } else if repair_remedy(summary) == RepairRemedy::Replace {
                     new.remedy = advisor.retire(id, None);
-                } else if new.help.contains('`') {
-                    new.remedy.kind = RemedyKind::Manual;
+                } else if advisor.needs_spare(node) {
+                    new.remedy = Remedy::new(RemedyKind::AddNode, None).by(advisor.join(None));
                 }
             }
             (Kind::NodeSilent, 1) => {
@@ -144,6 +142,13 @@ pub(super) fn add(advisor: &Advisor, node: &NodeView, at_risk: u64, found: &mut 
             _ => {}
         }
         found.push(new);
+    }
+}
+
+fn repair_remedy(summary: &NodeSummary) -> RepairRemedy {
+    match summary.repair_remedy() {
+        RepairRemedy::Unstated => old_words::repair_remedy(&summary.repair),
+        stated => stated,
     }
 }
 

@@ -237,6 +237,21 @@ impl Kind {
         self <= Kind::DiskFull
     }
 
+    /// Returns whether the symptom says that fault tolerance is reduced.
+    #[must_use]
+    pub fn reduces_tolerance(self) -> bool {
+        use Kind::*;
+        [
+            DataDamaged,
+            NodeRefused,
+            NodeSilent,
+            NodeStuck,
+            LinkCut,
+            ReplicasMissing,
+        ]
+        .contains(&self)
+    }
+
     /// Returns the kinds of problems that explain this one, if they are present. For example, a replica
     /// lags because its disk is slow, and only a faster disk helps.
     pub(crate) fn causes(self) -> &'static [Kind] {

@@ -6,7 +6,7 @@
 
 use std::cmp::Reverse;
 
-use strata_control::membership::Refusal;
+use strata_control::membership::Cause;
 use strata_control::{Condition, Link};
 
 use super::advice::{Advisor, lost_directory, mismatched, start};
@@ -29,15 +29,15 @@ pub fn removed(store_id: u64, address: &str) -> Finding {
 pub(super) fn findings(advisor: &Advisor, own: &NodeView) -> Option<Vec<Finding>> {
     let (id, standing) = (own.store_id, advisor.standing);
     let links = || advisor.nodes.iter().map(|node| &node.verdict.link);
-    let is_told = |refusal| links().any(|link| link.refusal() == Some(refusal));
+    let is_told = |refusal| links().any(|link| link.cause() == Some(refusal));
     let accepting = links().filter(|link| **link == Link::Open).count();
     // A copy of the cluster may also say that this store was removed, so any member outweighs that.
-    if standing.is_removed || accepting == 0 && is_told(Refusal::Removed(id)) {
+    if standing.is_removed || accepting == 0 && is_told(Cause::Removed(id)) {
         return Some(vec![removed(id, &own.address)]);
     }
     if standing.is_unformed {
         let is_known = |node: &NodeView| {
-            node.verdict.link.refusal() == Some(Refusal::Emptied(id)) && !node.is_unready()
+            node.verdict.link.cause() == Some(Cause::Emptied(id)) && !node.is_unready()
         };
         if !advisor.nodes.iter().any(is_known) {
             return Some(bootstrap(advisor, own));
@@ -48,19 +48,17 @@ pub(super) fn findings(advisor: &Advisor, own: &NodeView) -> Option<Vec<Finding>
     // Some refusals are mutual: two nodes with different election timeouts, for example, refuse
     // each other, and neither knows which is wrong. This node blames itself only if the nodes that
     // differ from it outnumber those that agree with it, counting itself.
-    let mutual = [
-        Refusal::OtherTimeout,
-        Refusal::Outdated(id),
-        Refusal::Emptied(id),
-        Refusal::Reverted(id),
-        Refusal::Unconfirmed,
-        Refusal::Other,
-    ]
-    .map(Some);
-    let differences = Vec::from_iter(links().filter(|link| mutual.contains(&link.refusal())));
+    let is_mutual = |link: &&Link| match link.cause() {
+        Some(Cause::Outdated(store) | Cause::Emptied(store) | Cause::Reverted(store)) => {
+            store == id
+        }
+        Some(Cause::OtherTimeout(_) | Cause::Unconfirmed(_) | Cause::Other(_)) => true,
+        _ => false,
+    };
+    let differences = Vec::from_iter(links().filter(is_mutual));
     let (reason, refusal) = differences
         .first()
-        .map(|link| (link.error(), link.refusal()))?;
+        .map(|link| (link.error(), link.cause()))?;
     (differences.len() > accepting + 1 && !own.has(Condition::Reverted)).then(|| {
         let cause = format!(
             "node {id} at {} is running, but is refused ({reason})",
@@ -78,9 +76,9 @@ fn bootstrap(advisor: &Advisor, own: &NodeView) -> Vec<Finding> {
     // Nodes with the same bootstrap flags have the same cluster ID, so the ID groups the nodes by
     // their flags. If a node was refused for other flags, and has sent no summary, its ID is
     // unknown.
-    let cluster_of = |node: &NodeView| match (&node.refused, node.verdict.link.refusal()) {
+    let cluster_of = |node: &NodeView| match (&node.refused, node.verdict.link.cause()) {
         (Some(summary), Some(_)) => Some(summary.cluster_id),
-        (None, Some(Refusal::OtherFlags)) => None,
+        (None, Some(Cause::OtherFlags(_))) => None,
         _ => Some(advisor.standing.cluster_id),
     };
     let is_running = |node: &&NodeView| {
@@ -111,7 +109,7 @@ fn bootstrap(advisor: &Advisor, own: &NodeView) -> Vec<Finding> {
         // If this node's own `--initial-cluster` is the wrong one, nobody should start a node that only it lists.
         let is_wrongly_listed =
             id != own.store_id && model.refused.is_some() && !is_listed(model, node);
-        found.push(match node.verdict.link.refusal() {
+        found.push(match node.verdict.link.cause() {
             None if is_wrongly_listed => continue,
             _ if matches!(node.verdict.link, Link::Refused(_) | Link::Broken(_)) => {
                 let cause = format!("node {id} at {address} is not responding ({})", node.verdict.link.error());
@@ -123,18 +121,18 @@ fn bootstrap(advisor: &Advisor, own: &NodeView) -> Vec<Finding> {
             // Another store responds at this store's address. But a node that was started with a
             // duplicate `--id` may have been mistaken for this store, and its address recorded
             // instead. Report nothing if the address is not the one in `--initial-cluster`.
-            Some(Refusal::OtherStore(_)) if !is_listed(own, node) => continue,
-            Some(Refusal::OtherStore(other)) => {
+            Some(Cause::OtherStore(_)) if !is_listed(own, node) => continue,
+            Some(Cause::OtherStore(other)) => {
                 let found = refused(&format!("was started with --id {other}, but --initial-cluster lists it as {id}"));
                 correct(found, node, model, format!("{DISCARD}, and start it with --id {id}"))
             }
-            Some(Refusal::Emptied(lost)) => {
+            Some(Cause::Emptied(lost)) => {
                 let cause = format!("two data directories have been used with --id {lost}, and the nodes accept only the first");
                 let help = "start that node on its first directory; or, if the cluster has never served, run `strata debug discard` for every node, and only then start them again, each with its own --id";
                 let remedy = Remedy::new(RemedyKind::RestoreDirectory, Some(lost));
                 finding(Kind::NodeRefused, Some(lost), cause).advise(remedy, help.to_owned())
             }
-            None | Some(Refusal::OtherFlags) => continue,
+            None | Some(Cause::OtherFlags(_)) => continue,
             refusal => mismatched(refused(&format!("is refused ({})", node.verdict.link.error())), refusal),
         });
     }
@@ -172,10 +170,10 @@ fn bootstrap(advisor: &Advisor, own: &NodeView) -> Vec<Finding> {
     found
 }
 
-/// Returns whether `node` belongs to a cluster that has already bootstrapped, according to the text
-/// with which it has refused this node.
+/// Returns whether `node` belongs to a cluster that has already bootstrapped, according to its
+/// refusal of this node.
 fn is_member(node: &NodeView) -> bool {
-    Refusal::is_by_member(node.verdict.link.error())
+    node.verdict.link.cause() == Some(Cause::OtherFlags(true))
 }
 
 /// Returns whether the `--initial-cluster` of `own` gives `node` the address that it has now.

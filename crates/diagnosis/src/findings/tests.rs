@@ -1,6 +1,9 @@
 //! Tests of the findings for clusters with one problem each.
 
+mod repairs;
+
 use super::*;
+use strata_control::membership::{Cause, Refusal};
 use strata_control::{Link, Problem};
 use strata_proto::stratapb::{BusyRegion, CertificateReport, LaggingReplica, NodeFigures};
 
@@ -113,7 +116,10 @@ fn one_unresponsive_node_reduces_fault_tolerance() {
 fn node_with_the_flags_of_another_cluster_is_not_to_be_started() {
     let foreign = |id| {
         let mut node = silent(id);
-        node.verdict.link = Link::Rejected("check --cluster-token and --initial-cluster".into());
+        node.verdict.link = Link::Rejected(Refusal {
+            cause: Cause::OtherFlags(true),
+            reason: String::new(),
+        });
         node
     };
     let remedies = |second| {
@@ -565,4 +571,12 @@ fn topology_gives_advice_without_making_the_cluster_unhealthy() {
             "2 regions have a leader outside zone a"
         ]
     );
+}
+
+#[test]
+fn kinds_that_reduce_fault_tolerance_say_so() {
+    for kind in Kind::ALL {
+        let says_so = kind.words().0.contains("fault tolerance");
+        assert_eq!(kind.reduces_tolerance(), says_so, "{kind:?}");
+    }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use strata_control::Control;
-use strata_control::membership::Refusal;
+use strata_control::membership::Cause;
 
 /// A node's identity and state.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -77,8 +77,8 @@ impl StatusPage {
         // with the wrong setting, only that node can show it.
         let verdicts = control.diagnosis().stores;
         let may_be_foreign = |id: &u64| {
-            let refusal = verdicts.get(id).and_then(|verdict| verdict.link.refusal());
-            is_formed && refusal != Some(Refusal::OtherTimeout)
+            let refusal = verdicts.get(id).and_then(|verdict| verdict.link.cause());
+            is_formed && !matches!(refusal, Some(Cause::OtherTimeout(_)))
         };
         for (id, address) in members.iter_mut().filter(|(id, _)| may_be_foreign(id)) {
             cluster.hide_if_barred(*id, address);

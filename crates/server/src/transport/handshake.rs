@@ -8,7 +8,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use slog::{Logger, warn};
 use strata_control::Cluster;
-use strata_control::membership::HandshakeError;
+use strata_control::membership::{Cause, HandshakeError, Refusal};
 use strata_proto::stratapb::{StoreHello, StoreReply};
 use tokio::task::spawn_blocking;
 
@@ -23,9 +23,9 @@ pub(super) enum Lost {
     /// Nothing listens at the store's address.
     Refused(String),
     /// The remote store rejected this store.
-    Rejected(String),
+    Rejected(Refusal),
     /// This store rejected the remote store.
-    Unwanted(String),
+    Unwanted(Refusal),
     /// Any other failure.
     Broken(String),
 }
@@ -33,10 +33,8 @@ pub(super) enum Lost {
 impl Lost {
     pub(super) fn reason(&self) -> &str {
         match self {
-            Lost::Refused(reason)
-            | Lost::Rejected(reason)
-            | Lost::Unwanted(reason)
-            | Lost::Broken(reason) => reason,
+            Lost::Refused(reason) | Lost::Broken(reason) => reason,
+            Lost::Rejected(refusal) | Lost::Unwanted(refusal) => &refusal.reason,
         }
     }
 }
@@ -47,7 +45,7 @@ pub(super) async fn accept_reply(
 ) -> Result<(), Lost> {
     match spawn_blocking(check).await {
         Ok(Ok(())) => Ok(()),
-        Ok(Err(HandshakeError::Rejected(reason))) => Err(Lost::Rejected(one_line(&reason))),
+        Ok(Err(HandshakeError::Rejected(reason))) => Err(Lost::Rejected(reason)),
         Ok(Err(HandshakeError::Unwanted(reason))) => Err(Lost::Unwanted(reason)),
         Ok(Err(HandshakeError::NotPersisted(reason))) => Err(Lost::Broken(reason)),
         Err(_) => Err(Lost::Broken(
@@ -102,6 +100,7 @@ impl HandshakeAcceptor {
 pub(super) fn refusal(reason: &str) -> StoreReply {
     StoreReply {
         refusal: one_line(reason),
+        cause: Some(Cause::Other(0)),
         ..StoreReply::default()
     }
 }

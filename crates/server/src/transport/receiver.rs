@@ -151,7 +151,7 @@ impl ExchangeServer {
                     let cluster = &self.acceptor.cluster;
                     let refusal = cluster.stream_refusal(stream.store_id, stream.level, stream.boot);
                     if let Some(refusal) = refusal {
-                        return Err(FrameError::Refused(refusal));
+                        return Err(FrameError::Refused(refusal.reason));
                     }
                     if reads != stream.frames.reads() {
                         (reads, silent) = (stream.frames.reads(), 0);

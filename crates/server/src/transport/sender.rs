@@ -95,10 +95,10 @@ fn log_lost(transport: &RaftTransport, store_id: u64, lost: &Lost) {
     let logger = &transport.logger;
     match lost {
         Lost::Rejected(reason) => {
-            warn!(logger, "rejected by a remote store"; "peer_store" => store_id, "reason" => reason);
+            warn!(logger, "rejected by a remote store"; "peer_store" => store_id, "reason" => %reason);
         }
         Lost::Unwanted(reason) => {
-            warn!(logger, "refusing to connect to a remote store"; "peer_store" => store_id, "reason" => reason);
+            warn!(logger, "refusing to connect to a remote store"; "peer_store" => store_id, "reason" => %reason);
         }
         Lost::Refused(reason) | Lost::Broken(reason) => {
             info!(logger, "no connection to a store"; "peer_store" => store_id, "reason" => reason);

@@ -1,7 +1,6 @@
 //! Tests of data directories from before the floor, and of members that run such a release.
 
 use futures::FutureExt;
-use strata_proto::stratapb::StoreReply;
 
 use super::*;
 

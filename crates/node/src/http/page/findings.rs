@@ -35,7 +35,7 @@ fn explain(finding: &Finding, id: &str, is_outage: bool, at_ms: u64) -> Html {
         p {
             // The usual impact of a missing node is "fault tolerance is reduced". While the cluster
             // has an outage, that would be an understatement, so it is not shown.
-            @if !is_outage || !finding.notice.contains("fault tolerance") {
+            @if !is_outage || !finding.kind.reduces_tolerance() {
                 b { "Impact: " } (finding.notice) ". "
             }
             span.quiet {

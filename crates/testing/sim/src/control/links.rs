@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use strata_control::Link;
-use strata_control::membership::boot_of;
+use strata_control::membership::{HandshakeError, boot_of};
 use strata_proto::stratapb::{Pulse, StoreHello, StoreReply, Testimony};
 use strata_storage::may_block;
 
@@ -117,7 +117,12 @@ async fn connect(node: &Node, to: u64) -> Option<(Process, End, End)> {
             cluster.counters.handshakes_refused += 1;
             cluster.world.rejected.insert((from, to));
         });
-        report(Link::Rejected(error.to_string()));
+        report(match error {
+            HandshakeError::Rejected(refusal) | HandshakeError::Unwanted(refusal) => {
+                Link::Rejected(refusal)
+            }
+            HandshakeError::NotPersisted(reason) => Link::Broken(reason),
+        });
         return None;
     }
     Some((peer, sender, End::new(reply.level, &reply.testimony)))

@@ -276,6 +276,10 @@ async fn shake_hands(
 ) -> bool {
     let hello = own.hello(id, 0);
     let reply = other.on_hello(&hello, &other.inquire_hello(far, &hello, TICK).await, 0);
+    // A node of release 0.8.0 must find the same cause in the words.
+    let read =
+        (!reply.refusal.is_empty()).then(|| strata_control::old_words::cause(&reply.refusal));
+    assert_eq!(reply.cause, read, "{}", reply.refusal);
     let heard = own.inquire_reply(near, (&far.address, &reply), TICK).await;
     own.open_link(id, &far.address, &reply, &heard).is_ok()
 }
