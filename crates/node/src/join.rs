@@ -56,6 +56,7 @@ pub(super) fn process(options: &NodeOptions) -> Process {
         election_timeout: options.config.raft.election_timeout(),
         // Drawn when the store starts. A join does not need it.
         boot: 0,
+        vouched: options.vouch.clone(),
     }
 }
 
@@ -261,6 +262,7 @@ mod tests {
                 },
                 election_timeout: Duration::ZERO,
                 boot: 0,
+                vouched: Vec::new(),
             },
             token_hash: 0,
             restart_time: Duration::ZERO,

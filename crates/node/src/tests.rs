@@ -159,6 +159,7 @@ impl TestNode {
         let address = addresses[&id].clone();
         let options = NodeOptions {
             peers: Vec::new(),
+            vouch: Vec::new(),
             id,
             addr: address.clone(),
             advertise_addr: None,

@@ -37,6 +37,7 @@ impl Connections {
         };
         set_level(&mut store, KNOWN_LEVEL);
         let process = Process {
+            vouched: Vec::new(),
             store,
             election_timeout: config.raft.election_timeout(),
             boot: 1,

@@ -18,7 +18,6 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use strata_proto::stratapb::{JoinRequest, JoinResponse, StoreIdent, StoreProcess};
 
-use super::verdict::HandshakePeer;
 use super::{Cluster, Dialer};
 use crate::host::within;
 
@@ -56,27 +55,6 @@ impl Cluster {
             }
             (pause, round) = (PAUSE_MAX.min(pause * 2), round + 1);
         }
-    }
-
-    /// Returns the `--join` that would vouch for a peer, or `None` if the command line already does.
-    ///
-    /// An operator vouches for an unknown peer by adding its address to `--join`. But the address
-    /// may have been there all along, for the node that had it earlier. It must therefore appear
-    /// more often than when the scheduler last served this store, as in
-    /// `--join node4:2379,node4:2379`. A store that has moved always needs at least two mentions,
-    /// because it may be a copy, whose whole command line is new.
-    pub(super) fn missing_join(
-        &self,
-        peer: &HandshakePeer,
-        served_seeds: Option<&str>,
-    ) -> Option<String> {
-        let is_removed = |id| peer.decisions.iter().any(|it| it.left_out.contains(&id));
-        let is_vacant = self.store_at(peer.address).is_none_or(is_removed);
-        let mentions = |seeds: &str| seeds.split(',').filter(|it| *it == peer.address).count();
-        let earlier = served_seeds.map_or(usize::from(!is_vacant), mentions);
-        let earlier = earlier.max(usize::from(!self.book.is_at_listed_address()));
-        let is_missing = mentions(&self.seeds.lock().join(",")) <= earlier;
-        is_missing.then(|| vec![peer.address; earlier + 1].join(","))
     }
 
     /// Builds this store's query.

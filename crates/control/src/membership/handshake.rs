@@ -227,7 +227,7 @@ impl Cluster {
             runs: &runs,
             incarnation,
             is_avoided: self.book.avoids(peer.address),
-            missing_join: self.missing_join(peer, runs.served_seeds.as_deref()),
+            is_vouched: self.process.vouched.contains(&(peer.id, peer.incarnation)),
             heard,
         };
         judge(&own, peer).map(|()| record(&mut runs))

@@ -42,6 +42,7 @@ fn try_start(engines: &Engines<MemEngine>, level: u64) -> Result<Cluster, String
         store,
         election_timeout: Duration::from_millis(400),
         boot: NEXT_BOOT.fetch_add(1, Ordering::Relaxed),
+        vouched: Vec::new(),
     };
     let addresses = BTreeMap::from([1, 2, 3].map(address));
     Cluster::load(ident, process, addresses, Box::new(engines.clone()))

@@ -38,7 +38,7 @@
 //!   that of a member that it has met, lost the scheduler while it ran. It also happens if no witness
 //!   has told the newcomer of this store's last contact with the scheduler. The newcomer is then refused,
 //!   even if the cluster needs it for a majority. The refusal names the remedy: restart this store with
-//!   the newcomer's address in `--join`. In all other cases, a connected majority of members serves.
+//!   `--vouch` for the newcomer. In all other cases, a connected majority of members serves.
 
 use strata_planted_faults::planted;
 use strata_proto::metapb::NodeState;
@@ -99,9 +99,8 @@ pub(super) struct Knowledge<'a> {
     /// Whether this process has found out that it is a clone, and the peer's address belongs to the
     /// cluster of its original.
     pub is_avoided: bool,
-    /// An operator can vouch for an unknown peer by adding its address to `--join`. This is the value
-    /// that the flag would need, or `None` if the operator has already done so.
-    pub missing_join: Option<String>,
+    /// Whether the operator has declared the peer's data directory to be a member's, with `--vouch`.
+    pub is_vouched: bool,
     /// What other stores responded when this one asked them about the peer (`inquiry`).
     pub heard: &'a [JoinResponse],
 }
@@ -150,9 +149,9 @@ pub(super) fn judge(own: &Knowledge, peer: &HandshakePeer) -> HandshakeVerdict {
         && !lists.any(|list| standing(list, id, peer.incarnation) == Standing::Listed)
         && !is_outdated(own, peer)
     {
-        let join = own.missing_join.as_deref().unwrap_or(address);
         let reason = format!(
-            "{UNCONFIRMED_MARKER} {id} at {address}, which may have joined a copy of the cluster (if it is a member, restart store {own_id} with --join {join})"
+            "{UNCONFIRMED_MARKER} {id} at {address}, which may have joined a copy of the cluster (if it is a member, restart store {own_id} with --vouch {id}:{:016x})",
+            peer.incarnation
         );
         return Err((Case::Stranger, Refusal::new(Cause::Unconfirmed(id), reason)));
     }
@@ -315,7 +314,7 @@ fn is_outdated(own: &Knowledge, peer: &HandshakePeer) -> bool {
     let seen = other.known.get(&own.ident.store_id).or(other.seen.as_ref());
     own.runs.is_unserved
         && !is_accused(seen, own.ident, &own.testimony)
-        && (own.missing_join.is_none() || !group.any(knows_better))
+        && (own.is_vouched || !group.any(knows_better))
 }
 
 /// Checks that neither store lacks a step that the other has witnessed.

@@ -88,9 +88,6 @@ pub(super) struct Runs {
     accepted: BTreeMap<u64, Testimony>,
     /// This store's run, up to the step at which the scheduler last served it.
     served: Option<StoreRun>,
-    /// The addresses on the command line when the scheduler last served this store. Only an address
-    /// that the operator has added since then vouches for an unknown node.
-    pub(super) served_seeds: Option<String>,
     unserved_since: Option<Duration>,
     /// Whether reports have failed for [`UNSERVED_TIME`].
     pub(super) is_unserved: bool,
@@ -146,7 +143,7 @@ impl Cluster {
         }
         let mut state = self.witness.state.lock();
         (state.second_hand, state.lineages) = (record.second_hand.clone(), record.lineages.clone());
-        (state.served, state.served_seeds) = (record.served, record.served_seeds.clone());
+        state.served = record.served;
         (state.witnessed, state.synced) = (record.witnessed.clone(), record);
         Ok(())
     }
@@ -156,7 +153,6 @@ impl Cluster {
         let mut state = self.witness.state.lock();
         if is_served {
             state.served = state.synced.runs.last().copied();
-            state.served_seeds = Some(self.seeds.lock().join(","));
         }
         state.unserved_since = state.unserved_since.or(Some(now)).filter(|_| !is_served);
         state.is_unserved = (state.unserved_since).is_some_and(|at| now >= at + UNSERVED_TIME);
@@ -189,7 +185,6 @@ impl Cluster {
             second_hand: state.second_hand.clone(),
             lineages: state.lineages.clone(),
             served: state.served,
-            served_seeds: state.served.and(state.served_seeds.clone()),
             barred: self.barred_addresses(&state.synced.barred),
             reverted: self.reverted().unwrap_or_default().to_owned(),
         };

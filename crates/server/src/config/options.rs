@@ -40,6 +40,8 @@ pub struct NodeOptions {
     pub join: Vec<String>,
     /// `--peers`: more addresses at which other nodes may listen.
     pub peers: Vec<String>,
+    /// `--vouch`: the IDs and incarnations of stores that are members, although no other confirms it.
+    pub vouch: Vec<(u64, u64)>,
     /// `--labels`: the store's labels.
     pub labels: Vec<StoreLabel>,
     /// `--cluster-token`, if given.
@@ -89,12 +91,10 @@ impl NodeOptions {
             .initial_cluster
             .iter()
             .filter(|(id, _)| **id != self.id);
-        let listed = initial.map(|(_, address)| address).chain(&self.peers);
-        let listed = BTreeSet::from_iter(listed.filter(|address| !self.join.contains(address)));
-        // Repetitions within `--join` stay, because they vouch for a new member.
-        let mut all = Vec::from_iter(listed.into_iter().chain(&self.join).cloned());
-        all.retain(|address| address != self.advertised());
-        all
+        let listed = initial.map(|(_, address)| address);
+        let mut all = BTreeSet::from_iter(listed.chain(&self.peers).chain(&self.join).cloned());
+        all.remove(self.advertised());
+        Vec::from_iter(all)
     }
 
     /// Returns the flags that start this node again, from any working directory.
@@ -270,6 +270,7 @@ mod tests {
                 .collect(),
             join: Vec::new(),
             peers: Vec::new(),
+            vouch: Vec::new(),
             labels: Vec::new(),
             cluster_token: None,
             regions: None,
@@ -321,11 +322,11 @@ mod tests {
     }
 
     #[test]
-    fn only_join_can_repeat_a_seed() {
+    fn no_seed_is_repeated() {
         let mut options = options(2);
         options.join = ["a:1", "a:1"].map(String::from).into();
         options.peers = ["a:1", "b:1", "b:1"].map(String::from).into();
-        assert_eq!(options.seeds(), ["127.0.0.1:2380", "b:1", "a:1", "a:1"]);
+        assert_eq!(options.seeds(), ["127.0.0.1:2380", "a:1", "b:1"]);
         // A repair does this.
         options.join = options.seeds();
         assert_eq!(options.seeds(), options.join);

@@ -175,6 +175,7 @@ fn fuzz_command_line_addresses() {
         let mut address = |real: &str| mutator.damaged_text(real);
         let options = NodeOptions {
             peers: Vec::new(),
+            vouch: Vec::new(),
             id: 1,
             addr: address("127.0.0.1:2379"),
             advertise_addr: Some(address("node1.example:2379")),

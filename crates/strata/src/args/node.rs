@@ -23,6 +23,12 @@ fn member(word: &str) -> Result<(u64, String), String> {
     }
 }
 
+fn directory(word: &str) -> Result<(u64, u64), &'static str> {
+    let parse = |(id, hex): (&str, &str)| id.parse().ok().zip(u64::from_str_radix(hex, 16).ok());
+    (word.split_once(':').and_then(parse))
+        .ok_or("expected ID:INCARNATION, as the refusal prints it")
+}
+
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   strata node --id 1 --addr 127.0.0.1:2379 --data-dir /data/1 \\
@@ -55,6 +61,10 @@ pub struct NodeArgs {
     /// More addresses at which other nodes may listen. `strata up` lists the joined nodes here.
     #[arg(long, hide = true, value_delimiter = ',')]
     pub peers: Vec<String>,
+    /// Accept this store as a member, although no other member confirms it. Copy the value from the
+    /// refusal `no member confirms store N`.
+    #[arg(long, value_name = "ID:INCARNATION,...", value_delimiter = ',', value_parser = directory)]
+    pub vouch: Vec<(u64, u64)>,
     /// Location of the node. The replicas of a region are placed in different zones if possible,
     /// and otherwise on different hosts.
     #[arg(long, value_name = "zone=NAME,host=NAME", value_delimiter = ',', value_parser = label)]

@@ -74,6 +74,7 @@ fn options(global: &Global, args: NodeArgs) -> Result<NodeOptions, Failure> {
         id: args.id.unwrap_or(0),
         join: args.join,
         peers: args.peers,
+        vouch: args.vouch,
         labels: args.labels,
         addr: args.addr,
         advertise_addr: args.advertise_addr,

@@ -62,6 +62,7 @@ impl Node {
         let address = free_address()?;
         let options = NodeOptions {
             peers: Vec::new(),
+            vouch: Vec::new(),
             id: 1,
             addr: address.clone(),
             advertise_addr: None,

@@ -119,6 +119,7 @@ impl Cluster {
             store,
             election_timeout: options.tick_interval * options.election_ticks as u32,
             boot: self.stores.get(&id).map_or(0, |store| store.generation + 2),
+            vouched: Vec::new(),
         }
     }
 

@@ -129,9 +129,10 @@ pub struct Node {
     pub copied_with: Option<usize>,
     pub is_reverted: bool,
     pub port: Port,
-    /// The flags `--initial-cluster` and `--join`.
+    /// The flags `--initial-cluster`, `--join` and `--vouch`.
     pub initial: BTreeMap<u64, String>,
     pub join: Vec<String>,
+    pub vouch: Vec<(u64, u64)>,
     pub running: Option<Running>,
 }
 
@@ -165,6 +166,7 @@ impl Node {
             store: self.store(),
             election_timeout: TICK,
             boot: network.boots,
+            vouched: self.vouch.clone(),
         };
         let (ident, dir) = (read_ident(&self.dir).unwrap().unwrap(), self.dir.clone());
         let cluster =

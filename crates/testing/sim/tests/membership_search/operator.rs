@@ -186,6 +186,7 @@ impl World {
             port: Port { network, address },
             initial: BTreeMap::new(),
             join: Vec::new(),
+            vouch: Vec::new(),
             running: None,
         });
         self.nodes.len() - 1

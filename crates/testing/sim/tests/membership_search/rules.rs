@@ -177,8 +177,8 @@ impl World {
             || process.met.intersection(&network.served).any(has_stopped)
     }
 
-    /// Follows the advice in a refusal, which is to restart the refusing store with a newcomer's
-    /// address in `--join`. This is done only for a process that has lost contact with the
+    /// Follows the advice in a refusal, which is to restart the refusing store with `--vouch`
+    /// for a newcomer. This is done only for a process that has lost contact with the
     /// scheduler, because only then may the handshake refuse a real newcomer (see
     /// `membership::verdict`). Returns false if no such process gives that advice.
     fn follow_advice(&mut self) -> bool {
@@ -187,25 +187,24 @@ impl World {
             .iter()
             .flat_map(|one| running.iter().map(move |other| (one, other)))
         {
-            let (node, address) = (&self.nodes[index], self.nodes[other].port.address.clone());
-            let advice = format!("restart store {} with --join ", node.id);
+            let (node, newcomer) = (&self.nodes[index], self.nodes[other].cluster().unwrap());
+            let (id, incarnation) = (newcomer.store_id, newcomer.incarnation);
+            let advice = format!(
+                "restart store {} with --vouch {id}:{incarnation:016x})",
+                node.id
+            );
             let process = node.running.as_ref().unwrap();
             let reasons = process.cluster.strangers(self.network.lock().now);
-            let mut flags = reasons
-                .iter()
-                .filter_map(|reason| reason.split_once(&advice)?.1.strip_suffix(')'));
-            let join = flags.find(|join| join.split(',').all(|seed| seed == address));
-            if let Some(join) = join.filter(|_| self.has_lost_scheduler(process)) {
+            if reasons.iter().any(|reason| reason.ends_with(&advice))
+                && self.has_lost_scheduler(process)
+            {
                 self.reached.insert("the operator vouches for a newcomer");
                 if !self.network.lock().served.contains(&process.cluster.boot()) {
                     self.reached
                         .insert("a store stands in for one that lost the scheduler");
                 }
                 self.stop(&[index]);
-                (self.nodes[index].initial, self.nodes[index].join) = (
-                    BTreeMap::new(),
-                    join.split(',').map(str::to_owned).collect(),
-                );
+                self.nodes[index].vouch.push((id, incarnation));
                 self.start(&[index]);
                 return true;
             }

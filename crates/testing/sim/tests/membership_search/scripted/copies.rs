@@ -29,9 +29,7 @@ fn member_that_moves_to_the_address_of_a_copy_does_not_become_its_clone() {
     assert_clean(&world);
 }
 
-/// A new address in `--join` normally means that the operator vouches for the node there. But a
-/// copy's whole command line is new, so it must not accept another cluster's node at such an
-/// address.
+/// A copy's command line may list an address that another cluster's node takes later.
 #[test]
 fn command_line_of_a_copy_vouches_for_no_node_of_another_cluster() {
     let mut world = World::new(0, 3);
@@ -149,10 +147,10 @@ fn old_address_on_the_command_line_vouches_for_no_node_of_a_copy() {
     world.run(10);
     let newcomer = world.join(1).unwrap();
     world.stop(&[copies[0], copies[1], newcomer]);
-    // A new address in `--join` means that the operator vouches for the node there. A shorter list
-    // must not count as new, because a repair adds addresses for one run only. So store 3 must
-    // refuse the copy's node that now takes its remaining, old address.
+    // Store 3 must refuse the copy's node although that takes an address in its `--join`, and has
+    // the ID, but not the incarnation, of a store for which the operator has vouched.
     world.nodes[2].join.truncate(1);
+    world.nodes[2].vouch.push((4, 1));
     world.nodes[newcomer].port.address = named;
     world.start(&[2, newcomer]);
     world.run(60);

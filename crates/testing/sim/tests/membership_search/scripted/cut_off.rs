@@ -10,7 +10,7 @@ use super::*;
 /// store 5 therefore refuses stores 6 and 7, although store 4 has stopped by then.
 ///
 /// This outage is a known limit of the handshake (see `membership::verdict`). The test checks that
-/// the advice in the refusal, to restart store 5 with a new store's address in `--join`, ends it.
+/// the advice in the refusal, to restart store 5 with `--vouch` for a new store, ends it.
 #[test]
 fn store_that_has_met_a_cut_off_member_gets_advice_that_works() {
     let mut world = World::new(0, 5);
