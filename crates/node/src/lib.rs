@@ -441,7 +441,7 @@ impl Node {
             error = replaced => Err(error),
             () = self.files.await_loss() => Err(NodeError::Restart),
             () = cluster.wait_until(Cluster::is_superseded) => Err(superseded::mark(&self.data_dir)),
-            refusal = cluster.await_older_member() => Err(NodeError::Refused(refusal.to_owned())),
+            refusal = cluster.await_older_member() => Err(open::with_way_back(refusal, &self.data_dir)),
         };
         info!(self.logger, "stopping");
         let (now, time) = (

@@ -4,6 +4,8 @@
 //! store IDs on the command line must match those in the directory. Only the stores' addresses are
 //! taken from the command line.
 
+use std::path::Path;
+
 use std::fs::File;
 use std::io::Read;
 
@@ -75,6 +77,19 @@ impl Records for DirectoryRecords {
         let marked = self.dir.lock().mark_admitted();
         marked.map_err(|error| error.to_string())
     }
+}
+
+/// Completes the `refusal` of a node that has met a member of a release before 0.8.0.
+pub(crate) fn with_way_back(refusal: &str, data_dir: &Path) -> NodeError {
+    // Release 0.5.0 introduced the format that allows blob files. The directory of an earlier release
+    // has it too if the node crashed between upgrading the format and recording the cluster level.
+    let condition = match strata_storage::allows_blobs(data_dir) {
+        Ok(false) => "which can still open the data directory",
+        _ => "if that is 0.5.0 or later: earlier ones refuse the format of the data directory",
+    };
+    NodeError::Refused(format!(
+        "{refusal}, or start this node with its previous binary, {condition}"
+    ))
 }
 
 /// Opens the data directory, and bootstraps it if it is new. This function blocks. For

@@ -57,8 +57,8 @@ mod tests;
 pub use batch::{Change, PutValue, WriteBatch};
 pub use damage::Damage;
 pub use data_dir::{
-    DataDir, DataDirError, DataDirReader, ExpectedIdentity, SalvagedDir, change_raft_engine,
-    discard_unadmitted, members, rebuild,
+    DataDir, DataDirError, DataDirReader, ExpectedIdentity, SalvagedDir, allows_blobs,
+    change_raft_engine, discard_unadmitted, members, rebuild,
 };
 pub use disk::{DiskEngine, DiskReader, DiskSnapshot};
 pub use engine::{

@@ -144,7 +144,16 @@ async fn node_keeps_its_format_and_exits_beside_a_member_of_an_older_release() {
     assert_eq!(cluster.ended(1).await.code(), Some(3));
     let output = cluster.output(1);
     assert!(output.contains("runs a release before 0.8.0"), "{output}");
+    assert!(output.contains("which can still open"), "{output}");
     assert_eq!(format(), before);
+
+    // A crash during the upgrade can leave the new format with the old cluster level.
+    std::fs::write(&file, before.replace('3', "9").replace('4', "10")).unwrap();
+    cluster.start_node(1);
+    assert_eq!(cluster.ended(1).await.code(), Some(3));
+    let output = cluster.output(1);
+    assert!(output.contains("if that is 0.5.0 or later"), "{output}");
+    std::fs::write(&file, &before).unwrap();
 
     // The advice works, even if one node stays down.
     older.abort();

@@ -1,14 +1,19 @@
-//! Upgrades a data directory whose cluster level is below [`FLOOR_LEVEL`].
+//! Keeps the way back open for a node that was upgraded from a release before 0.8.0.
 //!
-//! This version cannot work beside nodes that lack that level, so all of them must be stopped before it
-//! starts. An operator may not know that, and replace only one node. If that node upgraded its directory
-//! at once, it could neither serve nor return to its old binary.
+//! Those releases lack the cluster level [`FLOOR_LEVEL`], so this version cannot run beside them, and the
+//! operator must stop all nodes for the upgrade. Suppose that the operator replaces only one. If that node
+//! upgraded its data directory at once, it could neither join the others nor return to its old binary.
 //!
-//! Such a store therefore takes no part in Raft, and its directory stays as the old binary expects it,
-//! until a handshake with another member has succeeded. A store need not wait for members that are lost
-//! or have never started. If it meets a member of an older release first, it stops.
+//! A store whose level is below the floor therefore leaves its directory unchanged, and takes no part in
+//! Raft, until one of these happens:
 //!
-//! A new directory has level 0, so it takes the same way.
+//! | event | result |
+//! |---|---|
+//! | a handshake with a member succeeds | the store upgrades its directory |
+//! | all other members are lost, or have never started | the same, without a handshake |
+//! | a member responds that runs an older release | the store stops, and its directory stays unchanged |
+//!
+//! A new directory has level 0, so the same rules apply to it.
 
 use strata_proto::stratapb::ClusterDecisions;
 use strata_raftstore::FLOOR_LEVEL;
@@ -46,8 +51,7 @@ impl Cluster {
             self.older_member.get_or_init(|| {
                 format!(
                     "store {} at {} runs a release before 0.8.0, so this version cannot join it: stop \
-                     all nodes and start them with this version, or start this node with its previous \
-                     binary, which can still open the data directory (docs/upgrade.md)",
+                     all nodes and start them with this version (docs/upgrade.md)",
                     peer.id,
                     self.address(peer.id).unwrap_or_default()
                 )

@@ -94,7 +94,10 @@ fn version_in(text: &str) -> Option<u32> {
 }
 
 /// Returns whether every binary that accepts the directory's format can handle blob files.
-pub(super) fn allows_blobs(path: &Path) -> Result<bool, DataDirError> {
+///
+/// # Errors
+/// The format cannot be read.
+pub fn allows_blobs(path: &Path) -> Result<bool, DataDirError> {
     Ok(format_text(path)?.and_then(|text| version_in(&text)) >= Some(FORMAT_VERSION_RAFT_DB))
 }
 

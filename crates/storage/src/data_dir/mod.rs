@@ -50,6 +50,7 @@ use files::DataDirLock;
 pub use change::change_raft_engine;
 pub use discard::discard_unadmitted;
 pub use error::DataDirError;
+pub use files::allows_blobs;
 pub use reader::DataDirReader;
 pub use salvage::SalvagedDir;
 
