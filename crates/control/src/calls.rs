@@ -99,7 +99,7 @@ pub enum CallError {
     /// The request is invalid for this cluster.
     #[error("{0}")]
     Invalid(String),
-    /// The request names a store or region that does not exist.
+    /// The request names a store, region or machine that does not exist.
     #[error("{0}")]
     NotFound(String),
     /// The request exceeds a limit.

@@ -157,9 +157,10 @@ pub trait Host: Caller + 'static {
     /// found. The call may take hours, and fails if the store stops making progress.
     fn verify_store(&self, store_id: u64) -> BoxFuture<'_, Result<Option<String>, CallError>>;
 
-    /// Reads the incarnation of the joining node at an address. If the node does not respond, the
-    /// error says why.
-    fn probe(&self, address: String, timeout: Duration) -> BoxFuture<'_, Result<u64, String>>;
+    /// Reads the incarnation of the joining node at an address. The error is
+    /// [`CallError::NotFound`] if no machine responds there. A closed port or another process is
+    /// [`CallError::Invalid`], because it indicates a wrong flag, which waiting cannot fix.
+    fn probe(&self, address: String, timeout: Duration) -> BoxFuture<'_, Result<u64, CallError>>;
 }
 
 /// An input for the local store.

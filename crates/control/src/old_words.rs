@@ -17,6 +17,8 @@ pub(crate) const FORMED_MARKER: &str = ", which has bootstrapped";
 pub(crate) const MISADDRESSED_MARKER: &str = "; check --initial-cluster";
 pub(crate) const UNCONFIRMED_MARKER: &str = "no member confirms store";
 pub(crate) const TIMEOUT_MARKER: &str = "has an election timeout of";
+/// Marks a failed probe of a new node whose address accepts connections.
+pub const PROBE_CONNECTED: &str = "a process accepts the connection";
 
 /// Classifies the refusal of a handshake.
 #[must_use]
@@ -46,6 +48,16 @@ pub fn cause(reason: &str) -> Cause {
         .or(has(TIMEOUT_MARKER, Cause::OtherTimeout(0)))
         .or(after(UNCONFIRMED_MARKER).map(Cause::Unconfirmed))
         .unwrap_or(Cause::Other(0))
+}
+
+/// Returns whether a member has refused a join because no machine responded at the new node's address.
+pub(crate) fn found_nobody(refusal: &str) -> bool {
+    let others = [
+        "Connection refused",
+        "another process responds",
+        PROBE_CONNECTED,
+    ];
+    refusal.contains("cannot reach the new node") && !others.iter().any(|it| refusal.contains(it))
 }
 
 /// Classifies the state of a repair in a node's summary.

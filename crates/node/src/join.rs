@@ -25,7 +25,6 @@ use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
 
 use super::open::random_number;
-use strata_server::PROBE_CONNECTED;
 use strata_server::TIKV_VERSION;
 use strata_server::{Connector, root_cause};
 use strata_server::{DEFAULT_CLUSTER_TOKEN, NodeError, NodeOptions};
@@ -112,27 +111,14 @@ async fn join_when_resolved(
     let deadline = Instant::now() + NAME_TIME;
     loop {
         match joiner.join(incarnation, own, known).await {
-            Err(reason) if has_name && found_nobody(&reason) && Instant::now() < deadline => {
+            Err(CallError::NotFound(reason)) if has_name && Instant::now() < deadline => {
                 warn!(joiner.logger, "waiting for the members to reach this node by its name";
                     "reason" => reason);
                 sleep(NAME_PAUSE).await;
             }
-            joined => return joined,
+            joined => return joined.map_err(|error| error.to_string()),
         }
     }
-}
-
-/// Returns whether a member has refused the join because no machine responded at the new node's
-/// address. A closed port or another process there indicates a wrong flag, which waiting cannot fix.
-fn found_nobody(refusal: &str) -> bool {
-    refusal.contains("cannot reach the new node")
-        && ![
-            "Connection refused",
-            "another process responds",
-            PROBE_CONNECTED,
-        ]
-        .iter()
-        .any(|cause| refusal.contains(cause))
 }
 
 pub(super) async fn respond_to_probes(listener: &TcpListener, incarnation: u64) -> Infallible {
@@ -178,6 +164,7 @@ impl GrpcDialer {
                 Code::InvalidArgument | Code::Unauthenticated | Code::PermissionDenied => {
                     CallError::Invalid(status.message().to_owned())
                 }
+                Code::NotFound => CallError::NotFound(status.message().to_owned()),
                 _ => CallError::Unreachable(root_cause(&status)),
             });
             Ok(response?.into_inner())
@@ -224,7 +211,7 @@ mod tests {
     use super::*;
 
     /// A cluster that refuses every join for this reason.
-    struct Refusing(String, Instant);
+    struct Refusing(CallError, Instant);
 
     impl Clock for Refusing {
         fn now(&self) -> Duration {
@@ -238,7 +225,7 @@ mod tests {
 
     impl Dialer for Refusing {
         fn join(&self, _: &str, _: JoinRequest) -> BoxFuture<'_, Result<JoinResponse, CallError>> {
-            Box::pin(async { Err(CallError::Invalid(self.0.clone())) })
+            Box::pin(async { Err(self.0.clone()) })
         }
 
         fn replace_store(
@@ -251,9 +238,9 @@ mod tests {
     }
 
     /// Returns how long a node at `address` waits before it reports the refusal.
-    async fn waited(address: &str, refusal: &str) -> Duration {
+    async fn waited(address: &str, refusal: CallError) -> Duration {
         let joiner = Joiner {
-            dialer: Refusing(refusal.to_owned(), Instant::now()),
+            dialer: Refusing(refusal.clone(), Instant::now()),
             others: vec!["member:1".to_owned()],
             process: Process {
                 store: Store {
@@ -270,25 +257,42 @@ mod tests {
         };
         let known = ClusterDecisions::default();
         let joined = join_when_resolved(&joiner, 1, None, &known).await;
-        assert!(joined.unwrap_err().ends_with(refusal));
+        assert!(joined.unwrap_err().ends_with(&refusal.to_string()));
         joiner.dialer.now()
     }
 
     #[tokio::test(start_paused = true)]
     async fn join_waits_only_for_a_name_that_leads_nowhere_and_only_for_a_limited_time() {
-        let probe = |cause| format!("store 1 cannot reach the new node at an address ({cause})");
-        for cause in ["failed to lookup address information", "no response"] {
-            let time = waited("new:1", &probe(cause)).await;
+        let absent = || CallError::NotFound("nobody".to_owned());
+        // A member of release 0.8.0 has no code for this.
+        let probe = |cause| {
+            CallError::Invalid(format!(
+                "store 1 cannot reach the new node at an address ({cause})"
+            ))
+        };
+        for refusal in [
+            absent(),
+            probe("failed to lookup address information"),
+            probe("no response"),
+        ] {
+            let time = waited("new:1", refusal).await;
             assert!((NAME_TIME..=NAME_TIME + NAME_PAUSE).contains(&time));
         }
         for (address, refusal) in [
-            ("127.0.0.1:1", probe("no response")),
+            ("127.0.0.1:1", absent()),
             ("[::1]:1", probe("no response")),
             ("new:1", probe("Connection refused (os error 111)")),
             ("new:1", probe("another process responds")),
-            ("new:1", "wrong cluster token".to_owned()),
+            (
+                "new:1",
+                CallError::Invalid("wrong cluster token".to_owned()),
+            ),
         ] {
-            assert_eq!(waited(address, &refusal).await, Duration::ZERO, "{refusal}");
+            assert_eq!(
+                waited(address, refusal.clone()).await,
+                Duration::ZERO,
+                "{refusal}"
+            );
         }
     }
 }

@@ -50,7 +50,7 @@ pub use config::sizing::MEMORY_MIN;
 pub use connections::{Connections, Connector, root_cause};
 pub use disk::DiskSpace;
 pub use file_watch::FileWatch;
-pub use host::{NodeHost, PROBE_CONNECTED};
+pub use host::NodeHost;
 pub use metrics::{CallSample, CallTotals, ServerMetrics, latency_ms, render_txn, render_usage};
 pub use network::Network;
 pub use pd::{PdService, TIKV_VERSION};

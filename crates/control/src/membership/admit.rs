@@ -49,19 +49,23 @@ impl Cluster {
         &self,
         address: &str,
         incarnation: u64,
-        found: Result<u64, String>,
+        found: Result<u64, CallError>,
     ) -> Result<(), CallError> {
         let cause = match found {
             Ok(found) if found == incarnation => return Ok(()),
-            Ok(_) => "another process responds".to_owned(),
+            Ok(_) => CallError::invalid("another process responds"),
             Err(cause) => cause,
         };
         let owner = (self.store_at(address)).map(|id| format!(", the address of store {id}"));
-        Err(CallError::Invalid(format!(
+        let reason = format!(
             "store {} cannot reach the new node at {address}{} ({cause}): check --advertise-addr and firewalls",
             self.store_id,
             owner.unwrap_or_default()
-        )))
+        );
+        Err(match cause {
+            CallError::NotFound(_) => CallError::NotFound(reason),
+            _ => CallError::Invalid(reason),
+        })
     }
 
     /// Checks that reports come from a member's process that has passed a handshake. A copy of a

@@ -33,6 +33,7 @@ use super::Process;
 use super::decisions::{Standing, contradict, listed, merge_decisions, standing};
 use crate::calls::CallError;
 use crate::host::{Clock, within};
+use crate::old_words::found_nobody;
 
 /// How long a new node tries to reach the cluster.
 const JOIN_TIME: Duration = Duration::from_secs(60);
@@ -49,8 +50,8 @@ pub trait Dialer: Clock {
         Box::pin(async { listed.to_vec() })
     }
 
-    /// Calls `Join` on the node at an address. [`CallError::Invalid`] means that the node refused
-    /// the call.
+    /// Calls `Join` on the node at an address. [`CallError::Invalid`] and
+    /// [`CallError::NotFound`] mean that the node refused the call.
     fn join(
         &self,
         address: &str,
@@ -96,18 +97,19 @@ impl<D: Dialer> Joiner<D> {
     /// in the data directory. Returns `None` if the node must start with the store list in `known`.
     ///
     /// # Errors
-    /// The node was refused, or no other node responded in time. The node must then exit.
+    /// The node was refused, or no other node responded in time. The error is
+    /// [`CallError::NotFound`] if no machine responds at this node's address, as the members see it.
     pub async fn join(
         &self,
         incarnation: u64,
         own: Option<&StoreIdent>,
         known: &ClusterDecisions,
-    ) -> Result<Option<Joined>, String> {
+    ) -> Result<Option<Joined>, CallError> {
         let is_optional = known.stores.is_some();
         if self.others.is_empty() && !is_optional {
-            return Err(
-                "--join lists only this node: specify the address of a running node".to_owned(),
-            );
+            return Err(CallError::invalid(
+                "--join lists only this node: specify the address of a running node",
+            ));
         }
         let request = JoinRequest {
             store: Some(self.process.store.clone()),
@@ -135,12 +137,17 @@ impl<D: Dialer> Joiner<D> {
                     // expel real members. A restarting member therefore ignores these decisions, and
                     // takes them only from handshakes.
                     Ok(joined) => {
-                        return self
-                            .merged(joined, known)
-                            .map(|joined| (!is_optional).then_some(joined));
+                        let joined = self.merged(joined, known).map_err(CallError::Invalid)?;
+                        return Ok((!is_optional).then_some(joined));
                     }
-                    Err(CallError::Invalid(reason)) if may_refuse => {
-                        refusal = Some(format!("cannot join through {address}: {reason}"));
+                    Err(error @ (CallError::Invalid(_) | CallError::NotFound(_))) if may_refuse => {
+                        let reason = format!("cannot join through {address}: {error}");
+                        refusal = Some(match error {
+                            CallError::Invalid(text) if !found_nobody(&text) => {
+                                CallError::Invalid(reason)
+                            }
+                            _ => CallError::NotFound(reason),
+                        });
                     }
                     Err(error) => {
                         let failure = format!("{address}: {error}");
@@ -158,10 +165,10 @@ impl<D: Dialer> Joiner<D> {
             }
             self.dialer.sleep(RETRY_PAUSE).await;
         }
-        Err(format!(
+        Err(CallError::Unreachable(format!(
             "cannot join within {JOIN_TIME:?}: {}",
             Vec::from_iter(failures.into_values()).join("; ")
-        ))
+        )))
     }
 
     fn call_all(

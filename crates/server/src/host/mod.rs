@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use slog::{Logger, info, warn};
+use strata_control::old_words::PROBE_CONNECTED;
 use strata_control::{
     Call, CallError, Caller, Clock, DataSizes, DiskUsage, Host, LogSyncs, Observation, Reply,
     StoreInput,
@@ -43,10 +44,6 @@ use crate::rpc::store_call;
 use crate::security::Callers;
 use crate::transport::RaftTransport;
 use crate::wall_clock::{clock_adjustment_us, wall_clock_ms};
-
-/// The beginning of the error of a probe that has connected, but received no incarnation. A joining
-/// node learns from it that its name resolves, so waiting would not help.
-pub const PROBE_CONNECTED: &str = "a process accepts the connection";
 
 /// A broadcast channel that passes region reports from the scheduler's leader to the watchers of
 /// regions.
@@ -352,15 +349,20 @@ impl Host for NodeHost {
         Box::pin(async move { calls::verify(self.channel(store_id)?, store_id).await })
     }
 
-    fn probe(&self, address: String, time: Duration) -> BoxFuture<'_, Result<u64, String>> {
+    fn probe(&self, address: String, time: Duration) -> BoxFuture<'_, Result<u64, CallError>> {
         Box::pin(async move {
             let deadline = tokio::time::Instant::now() + time;
             let socket = timeout_at(deadline, dial(&address, time, None)).await;
-            let mut socket = (socket.map_err(|_| "no response")?).map_err(|it| it.to_string())?;
-            match timeout_at(deadline, socket.read_u64()).await {
+            let socket = socket.map_err(|_| CallError::NotFound("no response".to_owned()))?;
+            let mut socket = socket.map_err(|error| match error.kind() {
+                std::io::ErrorKind::ConnectionRefused => CallError::Invalid(error.to_string()),
+                _ => CallError::NotFound(error.to_string()),
+            })?;
+            let found = match timeout_at(deadline, socket.read_u64()).await {
                 Ok(found) => found.map_err(|error| format!("{PROBE_CONNECTED}, but then: {error}")),
                 Err(_) => Err(format!("{PROBE_CONNECTED}, but sends no response")),
-            }
+            };
+            found.map_err(CallError::Invalid)
         })
     }
 }

@@ -341,10 +341,10 @@ impl Host for SimHost {
         Box::pin(super::rebuild::verify(&self.port, store_id))
     }
 
-    fn probe(&self, address: String, _: Duration) -> BoxFuture<'_, Result<u64, String>> {
+    fn probe(&self, address: String, _: Duration) -> BoxFuture<'_, Result<u64, CallError>> {
         Box::pin(self.port.ask(move |cluster| {
             let found = cluster.control.joining.get(&address).copied();
-            found.ok_or_else(|| "connection refused".to_owned())
+            found.ok_or_else(|| CallError::Invalid("connection refused".to_owned()))
         }))
     }
 }
