@@ -6,7 +6,7 @@
 //! Invariants
 //! * Every inner call names the request's user, so stores enforce that user's grants and quotas.
 //! * Of all errors, only `unknown` may have written.
-//! * Bodies, responses and watch buffers hold their share of a budget until they are freed.
+//! * Bodies, responses, watch buffers and callers that wait hold their share of a budget until they are freed.
 
 mod body;
 mod browser;
@@ -25,6 +25,7 @@ mod slot;
 #[cfg(test)]
 mod tests;
 mod turns;
+mod wait_memory;
 mod watch;
 
 pub use browser::{link as browser_link, search_link as browser_search_link};
@@ -70,6 +71,8 @@ pub struct Settings {
     pub security: Option<Arc<Security>>,
     /// The memory for bodies and responses. That of watches is separate, and in proportion.
     pub memory_bytes: usize,
+    /// The memory that waiting requests, watchers and their feeds take while nothing changes.
+    pub wait_bytes: usize,
     /// The host names that a plaintext request may use, besides `localhost` and IP addresses.
     pub hosts: Vec<String>,
     /// Returns whether the cluster has enabled the API.
@@ -113,7 +116,11 @@ impl Gateway {
             scans: Turns::within(settings.memory_bytes),
             gets: Turns::within(settings.memory_bytes),
             histories: HistoryTurns::within(settings.memory_bytes),
-            watches: Watches::new(settings.memory_bytes / 2, settings.is_cut_off.clone()),
+            watches: Watches::new(
+                settings.memory_bytes / 2,
+                settings.wait_bytes,
+                settings.is_cut_off.clone(),
+            ),
             reaper: Reaper::new(settings.memory_bytes / 8),
             summaries: route::Summaries::default(),
             budget,
@@ -166,7 +173,11 @@ impl Gateway {
         guards::check(&self.settings, user.is_none(), &head)?;
         let (body, permit) = body::read(&head, body, &self.budget, self.admit()?).await?;
         let (_connected, caller) = tokio::sync::watch::channel(());
-        let slot = Slot::new(permit, caller);
+        let slot = Slot::new(
+            permit,
+            caller,
+            wait_memory::caller_bytes(&head, user.is_some()),
+        );
         // A commit that ended with its caller's connection would leave its locks behind.
         let task = tokio::spawn(async move {
             let client = head.extensions.get().copied();
@@ -183,7 +194,7 @@ impl Gateway {
         self.watches.count() + WAITERS_MAX - self.waiters.available_permits()
     }
 
-    /// Returns how many bytes bodies, responses and watches use.
+    /// Returns how many bytes bodies, responses, waiting requests and watches use.
     pub fn memory_used(&self) -> usize {
         self.budget.used() + self.watches.memory_used()
     }

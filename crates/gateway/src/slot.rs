@@ -1,14 +1,13 @@
 //! Counts the requests in progress.
 //!
 //! A request that waits for a change may take a minute, and many of them would leave no slot for the
-//! others. It therefore trades its slot for one of a separate limit.
-
-use std::sync::Arc;
+//! others. It therefore trades its slot for one of a separate limit, and reserves its memory.
 
 use parking_lot::Mutex;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::{OwnedSemaphorePermit, watch};
 
 use crate::Gateway;
+use crate::budget::Reservation;
 use crate::problem::{Code, Problem, Result};
 
 /// Maximum number of requests that wait for a change or a lock.
@@ -16,29 +15,38 @@ pub(crate) const WAITERS_MAX: usize = 4096;
 
 /// The permit by which an HTTP request counts against the node's limit on concurrent requests.
 pub(crate) struct Slot {
-    permit: Mutex<OwnedSemaphorePermit>,
+    /// The permit and, once the request waits, its memory.
+    held: Mutex<(OwnedSemaphorePermit, Option<Reservation>)>,
     /// A channel that closes once the caller no longer waits for the response.
     caller: watch::Receiver<()>,
+    /// The memory that the caller takes if it waits or watches.
+    pub(crate) bytes: usize,
 }
 
 impl Slot {
-    pub(crate) fn new(permit: OwnedSemaphorePermit, caller: watch::Receiver<()>) -> Self {
+    pub(crate) fn new(
+        permit: OwnedSemaphorePermit,
+        caller: watch::Receiver<()>,
+        bytes: usize,
+    ) -> Self {
         Self {
-            permit: permit.into(),
+            held: (permit, None).into(),
             caller,
+            bytes,
         }
     }
 
-    /// Moves this request from the limit on requests in progress to the separate limit on waiting
+    /// Moves this request from the limit on requests in progress to the separate limits on waiting
     /// ones.
-    pub(crate) fn begin_wait(&self, waiters: &Arc<Semaphore>) -> Result<()> {
-        let mut permit = self.permit.lock();
-        if !Arc::ptr_eq(permit.semaphore(), waiters) {
-            *permit = waiters.clone().try_acquire_owned().map_err(|_| {
+    pub(crate) fn begin_wait(&self, gateway: &Gateway) -> Result<()> {
+        let mut held = self.held.lock();
+        if held.1.is_none() {
+            let permit = gateway.waiters.clone().try_acquire_owned().map_err(|_| {
                 Code::Unavailable.because(format!(
                     "the node has {WAITERS_MAX} waiting requests: use another node"
                 ))
             })?;
+            *held = (permit, Some(gateway.watches.memory.reserve(self.bytes)?));
         }
         Ok(())
     }

@@ -23,6 +23,7 @@ fn gateway(memory_bytes: usize) -> Arc<Gateway> {
         },
         security: None,
         memory_bytes,
+        wait_bytes: memory_bytes,
         hosts: vec!["kv.example".into(), "node1".into(), "pod.example.".into()],
         is_enabled: Arc::new(|| true),
         is_cut_off: Arc::new(|| false),

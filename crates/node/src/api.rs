@@ -111,6 +111,7 @@ fn settings(backend: &Backend, node: OwnNode, stopping: watch::Receiver<bool>) -
     Settings {
         security: backend.network.connections.connector.security.clone(),
         memory_bytes: Budgets::of(&backend.config).http_api as usize,
+        wait_bytes: Budgets::of(&backend.config).http_waits as usize,
         hosts: hosts.map(str::to_ascii_lowercase).collect(),
         node,
         is_enabled: Arc::new(move || {

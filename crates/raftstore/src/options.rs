@@ -66,6 +66,8 @@ pub struct StoreOptions {
     pub max_apply_backlog_bytes: usize,
     /// Total size of the persisted entries that all regions cache for apply and lagging followers.
     pub entry_cache_bytes: u64,
+    /// The memory for the subscriptions of feeds, and for the surveys that wait for them.
+    pub subscription_bytes: usize,
     /// Maximum size of an append message. A message can always carry at least one entry.
     pub max_message_bytes: u64,
     /// Maximum number of append messages in flight to one follower.
@@ -182,6 +184,7 @@ impl Default for StoreOptions {
             max_uncommitted_bytes: 16 << 20,
             max_apply_backlog_bytes: 16 << 20,
             entry_cache_bytes: 256 << 20,
+            subscription_bytes: crate::subscriptions::BYTES_DEFAULT,
             max_message_bytes: 1 << 20,
             max_inflight_messages: 256,
             inbox_capacity: 16384,

@@ -26,9 +26,8 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
 use crate::local_regions::LocalRegion;
 
-/// The limit on the memory for subscriptions and the requests that wait for them. Beyond it,
-/// further feeds must poll instead.
-const BYTES_MAX: usize = 64 << 20;
+/// The default limit on the memory for subscriptions and the requests that wait for them.
+pub(crate) const BYTES_DEFAULT: usize = 64 << 20;
 /// The estimated memory of a change feed's subscription, besides the keys that bound its range.
 const SUBSCRIPTION_BYTES: usize = 256;
 /// How long a subscription outlives its last request.
@@ -72,14 +71,19 @@ impl Subscription {
 
 impl Default for Subscriptions {
     fn default() -> Self {
-        Self {
-            regions: RwLock::default(),
-            memory: Arc::new(Semaphore::new(BYTES_MAX)),
-        }
+        Self::new(BYTES_DEFAULT)
     }
 }
 
 impl Subscriptions {
+    /// Creates an empty set with a budget of `bytes`. Beyond it, further feeds must poll instead.
+    pub(crate) fn new(bytes: usize) -> Self {
+        Self {
+            regions: RwLock::default(),
+            memory: Arc::new(Semaphore::new(bytes)),
+        }
+    }
+
     /// Reserves `bytes` of the store's memory budget for subscriptions and held surveys. Returns
     /// `None` if the budget has too little left.
     pub fn reserve(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
@@ -222,9 +226,9 @@ mod tests {
         all.expire(10 * LINGER_TIME);
         drop(in_use);
         all.expire(10 * LINGER_TIME + LINGER_TIME / 2);
-        assert!(all.reserve(BYTES_MAX).is_none());
+        assert!(all.reserve(BYTES_DEFAULT).is_none());
         all.expire(11 * LINGER_TIME);
-        let _everything = all.reserve(BYTES_MAX).unwrap();
+        let _everything = all.reserve(BYTES_DEFAULT).unwrap();
         assert!(subscribe(&all, 11 * LINGER_TIME).is_none());
     }
 }

@@ -95,8 +95,8 @@ impl Grpc {
         let address = match cache.address(store_id) {
             Some(address) => address,
             None => {
-                let store = scheduler
-                    .store_within(store_id, &mut self.budget(timeout))
+                // A held survey would keep the memory of this future while it waits.
+                let store = Box::pin(scheduler.store_within(store_id, &mut self.budget(timeout)))
                     .await
                     .ok()?;
                 cache.set_address(store_id, &channels::normalize(&store.address).ok()?)

@@ -89,7 +89,7 @@ async fn content(
     let (_connected, caller) = watch::channel(());
     let mut call = Call {
         gateway,
-        slot: Slot::new(gateway.admit()?, caller),
+        slot: Slot::new(gateway.admit()?, caller, 0),
         user,
         key: place.key.0.clone().into(),
         query: place.api_query(),

@@ -79,13 +79,14 @@ pub(super) async fn acquire(call: &Call<'_>) -> Result<Response> {
     let (clients, owner) = (call.clients().await?, request.owner.unwrap_or_default());
     let (client, key) = (&clients.txn, &call.key);
     let options = LockOptions::waiting(Duration::from_secs(seconds)).with_value(request.value);
+    // The futures that write are boxed, because a request that waits would keep their memory.
     let token = match (request.token, wait) {
         (Some(Text(token)), _) => {
             let value = options.value.as_deref();
-            client.renew_lock_with(key, token, ttl, value).await?;
+            Box::pin(client.renew_lock_with(key, token, ttl, value)).await?;
             token
         }
-        (None, None) => client.acquire_lock_with(key, &owner, ttl, &options).await?,
+        (None, None) => Box::pin(client.acquire_lock_with(key, &owner, ttl, &options)).await?,
         (None, Some(deadline)) => {
             let waiter = LockWaiter::new(client, key, &owner, ttl, &options)?;
             Box::pin(await_turn(call, client, waiter, deadline)).await?
@@ -126,7 +127,7 @@ async fn await_turn(
         let result = tokio::select! {
             biased;
             problem = call.slot.interrupted(call.gateway) => Err(Code::Unknown.because(problem.detail)),
-            result = attempt => result,
+            result = Box::pin(attempt) => result,
         };
         match result? {
             Err(LockError::Held { .. }) if !waiter.is_over() => {}

@@ -27,10 +27,11 @@ const LIST_BYTES: [usize; 4] = [64 << 10, 256 << 10, 1 << 20, LIST_BYTES_MAX];
 
 pub(super) async fn get(call: &Call<'_>) -> Result<Response> {
     let Some(wait) = Wait::parse(&call.query)? else {
-        return Ok(get_now(call).await?.response);
+        // A request that waits would keep the memory of this future.
+        return Ok(Box::pin(get_now(call)).await?.response);
     };
     let (range, mut is_changed) = (only(&call.key), false);
-    call.follow(&range).await?;
+    let _feed = Box::pin(call.follow(&range)).await?;
     loop {
         let read = call.gateway.waiters_reads.run(Box::pin(get_now(call)));
         let found = read.await??;
@@ -110,7 +111,7 @@ fn is_cached(call: &Call, version: Version) -> bool {
 
 pub(super) async fn scan(call: &Call<'_>) -> Result<Response> {
     let Some(wait) = Wait::parse(&call.query)? else {
-        return scan_page(call).await;
+        return Box::pin(scan_page(call)).await;
     };
     let range = Page::new(call)?.scan;
     if !call.changed(&range, wait).await? {

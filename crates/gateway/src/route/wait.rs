@@ -1,5 +1,6 @@
 //! The parameters `after` and `wait`, with which a request waits for a change.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::response::IntoResponse;
@@ -12,6 +13,7 @@ use super::{Call, parse_etag, with_etag};
 use crate::json::Integer;
 use crate::problem::Result;
 use crate::query::{Query, invalid};
+use crate::watch::Feed;
 use crate::{Response, guards};
 
 const WAIT_SECONDS_MAX: u64 = 60;
@@ -65,33 +67,38 @@ pub(super) fn deadline(seconds: u64) -> Result<Instant> {
 impl Call<'_> {
     /// Runs `work`, which waits for a change or a lock, and counts this request against the limit
     /// on waiting requests. `work` is cancelled if the caller disconnects, or the node stops.
-    pub(super) async fn waiting<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
-        self.slot.begin_wait(&self.gateway.waiters)?;
-        let output = tokio::select! {
-            biased;
-            problem = self.slot.interrupted(self.gateway) => return Err(problem),
-            output = Box::pin(work) => output?,
-        };
-        guards::check_enabled(&self.gateway.settings)?;
-        Ok(output)
+    pub(super) fn waiting<T>(
+        &self,
+        work: impl Future<Output = Result<T>>,
+    ) -> impl Future<Output = Result<T>> {
+        // An `async fn` would keep room for its argument beside this box.
+        let work = Box::pin(work);
+        async move {
+            self.slot.begin_wait(self.gateway)?;
+            let output = tokio::select! {
+                biased;
+                problem = self.slot.interrupted(self.gateway) => return Err(problem),
+                output = work => output?,
+            };
+            guards::check_enabled(&self.gateway.settings)?;
+            Ok(output)
+        }
     }
 
     /// Starts the feed of `range`. Call this before reading the range. The feed then covers all
     /// time after that read, so a wait needs no scan for changes from before the feed began.
-    pub(super) async fn follow(&self, range: &Scan) -> Result<()> {
-        let (watches, clients) = (&self.gateway.watches, self.clients().await?);
-        self.waiting(watches.follow(&clients, range)).await?;
-        Ok(())
+    ///
+    /// The feed may end once the result is dropped.
+    pub(super) async fn follow(&self, range: &Scan) -> Result<Arc<Feed>> {
+        let clients = self.clients().await?;
+        self.waiting(self.gateway.watches.follow(&clients, range))
+            .await
     }
 
     /// Returns true once `range` has a commit after the version, or if that cannot be known. Returns
     /// false at the deadline.
     pub(super) async fn changed(&self, range: &Scan, wait: Wait) -> Result<bool> {
-        let (watches, clients) = (&self.gateway.watches, self.clients().await?);
-        self.waiting(async {
-            let feed = watches.follow(&clients, range).await?;
-            feed.changed(wait.after, wait.deadline).await
-        })
-        .await
+        let feed = Box::pin(self.follow(range)).await?;
+        self.waiting(feed.changed(wait.after, wait.deadline)).await
     }
 }

@@ -27,7 +27,7 @@ pub(super) async fn open(call: &Call<'_>) -> Result<Response> {
         }
     };
     let clients = call.clients().await?;
-    let watcher = Watcher::join(call.gateway, &clients, &range, start).await?;
+    let watcher = Watcher::join(call.gateway, &clients, &range, start, call.slot.bytes).await?;
     // The watcher gets every erasure from now on, and this check finds the earlier ones.
     if let Some(version) = since {
         drop(

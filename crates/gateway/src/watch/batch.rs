@@ -21,6 +21,7 @@ use crate::budget::{MemoryBudget, Reservation, exhausted};
 use crate::document::Document;
 use crate::json::{Data, Text};
 use crate::problem::{Code, Problem, Result};
+use crate::wait_memory::{SURVEY_BYTES, SURVEYS_INCLUDED};
 
 /// A batch that has reached this size ends before the next timestamp. The changes of one timestamp
 /// stay in one batch, because a watcher can resume only between timestamps.
@@ -164,6 +165,7 @@ impl Batches {
             watches: watches.clone(),
             is_at_rest,
             buffer: budget.reservation(),
+            surveys: watches.memory.budget.reservation(),
             first_round: Some(first_round),
         });
         let batches = Self {
@@ -297,6 +299,8 @@ struct Limits {
     /// The flag of a feed. A catch-up has none, because it never idles.
     is_at_rest: Option<watch::Sender<bool>>,
     buffer: Reservation,
+    /// The memory of the surveys beyond [`SURVEYS_INCLUDED`].
+    surveys: Reservation,
     first_round: Option<oneshot::Sender<()>>,
 }
 
@@ -323,6 +327,11 @@ impl WatchLimits for Limits {
         if let Some(flag) = &self.is_at_rest {
             flag.send_replace(is_at_rest);
         }
+    }
+
+    fn reserve_surveys(&mut self, stores: usize) -> bool {
+        let further = stores.saturating_sub(SURVEYS_INCLUDED);
+        self.surveys.resize(further * SURVEY_BYTES).is_ok()
     }
 
     fn resize(&mut self, bytes: usize) -> TxnResult<()> {

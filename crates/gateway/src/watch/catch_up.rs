@@ -30,6 +30,7 @@ use super::batch::{Batch, Batches, Role};
 use super::feed::Feed;
 use super::ring::Cursor;
 use crate::problem::Result;
+use crate::wait_memory::feed_bytes;
 
 /// Watchers that are behind share a catch-up, as a *group*, which reads from the oldest of their
 /// positions. A watcher that is a second behind should not share one with a watcher that is an hour
@@ -79,13 +80,14 @@ async fn serve(feed: Arc<Feed>, period: i64) {
         return;
     };
     let mut retries = feed.share.retries();
-    while let Err(problem) = follow(
+    // Thousands of groups may wait for their turn, and would each keep the memory of this future.
+    while let Err(problem) = Box::pin(follow(
         &feed,
         since,
         retries.buffer_bytes(),
         &mut members,
         turn.take(),
-    )
+    ))
     .await
     {
         if let Some(Err(problem)) = while_wanted(&members, retries.wait(problem)).await {
@@ -109,6 +111,8 @@ async fn follow(
     members: &mut Vec<Member>,
     turn: Option<SemaphorePermit<'_>>,
 ) -> Result<()> {
+    let mut memory = feed.share.budget.reservation();
+    memory.resize(feed_bytes(&feed.source.range))?;
     let Some(begun) = while_wanted(members, CatchUp::begin(feed, since, buffer_bytes, turn)).await
     else {
         return Ok(());

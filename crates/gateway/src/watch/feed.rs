@@ -15,6 +15,7 @@ use super::batch::{Batches, Role, Source};
 use super::catch_up::Groups;
 use super::ring::Ring;
 use super::share::Share;
+use crate::budget::Reservation;
 use crate::problem::{Code, Problem, Result};
 
 /// How long a feed may take to begin.
@@ -36,10 +37,11 @@ pub(crate) struct Feed {
     /// Rises whenever a request begins or stops waiting for a change. The feed keeps running while
     /// this keeps rising, so that the next request can reuse it.
     pub(super) waits: AtomicU64,
+    _memory: Reservation,
 }
 
 impl Feed {
-    pub(super) fn start(source: Source, share: Arc<Share>) -> Self {
+    pub(super) fn start(source: Source, share: Arc<Share>, memory: Reservation) -> Self {
         let (sender, ring) = watch::channel(Ring::default());
         let (known_ts, running) = (Arc::<AtomicU64>::default(), source.watches.running.clone());
         let (flag, is_at_rest) = watch::channel(false);
@@ -51,6 +53,7 @@ impl Feed {
             known_ts: known_ts.clone(),
             is_at_rest,
             waits: AtomicU64::new(0),
+            _memory: memory,
         };
         let role = Role::Feed(flag);
         tokio::spawn(async move {

@@ -18,7 +18,8 @@
 //! All these watches share a limit on their rounds per second. Memory is divided, however. A
 //! snapshot or a catch-up can need a lot of it, and a feed that found none would end for all its
 //! watchers. Feeds therefore have one budget, and snapshots and catch-ups have another, for which
-//! they wait (`share`).
+//! they wait (`share`). Those budgets are for events. What feeds and watchers take even without any has a
+//! third one (`wait_memory`).
 
 mod batch;
 mod catch_up;
@@ -41,9 +42,11 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::budget::MemoryBudget;
 use crate::clients::{Clients, Scope};
+use crate::problem::Result;
 use crate::turns::Turns;
+use crate::wait_memory::{WaitMemory, feed_bytes};
 use batch::Source;
-use feed::Feed;
+pub(crate) use feed::Feed;
 use share::Share;
 pub(crate) use watcher::{Start, Watcher};
 
@@ -70,8 +73,9 @@ type FeedKey = (Scope, Bytes, Bytes);
 
 /// What the watchers of a node share.
 pub(crate) struct Watches {
+    pub(crate) memory: WaitMemory,
     buffer_bytes: usize,
-    /// The memory of feeds.
+    /// The memory for the events of feeds.
     budget: Arc<MemoryBudget>,
     /// The memory of snapshots and catch-ups.
     backlogs: Arc<MemoryBudget>,
@@ -90,11 +94,13 @@ pub(crate) struct Watches {
 
 impl Watches {
     pub(crate) fn new(
-        feed_bytes: usize,
+        event_bytes: usize,
+        wait_bytes: usize,
         is_cut_off: Arc<dyn Fn() -> bool + Send + Sync>,
     ) -> Arc<Self> {
-        let buffer_bytes = BUFFER_BYTES_MIN.max(feed_bytes / BUFFER_SHARE);
+        let buffer_bytes = BUFFER_BYTES_MIN.max(event_bytes / BUFFER_SHARE);
         Arc::new(Self {
+            memory: WaitMemory::new(wait_bytes),
             buffer_bytes,
             budget: MemoryBudget::new(BUFFER_SHARE * buffer_bytes),
             backlogs: MemoryBudget::new(2 * buffer_bytes),
@@ -114,11 +120,11 @@ impl Watches {
     }
 
     pub(crate) fn memory_used(&self) -> usize {
-        self.budget.used() + self.backlogs.used()
+        self.budget.used() + self.backlogs.used() + self.memory.budget.used()
     }
 
     /// Returns the running feed of a range, or starts one.
-    fn feed(self: &Arc<Self>, clients: &Clients, range: &Scan) -> Arc<Feed> {
+    fn feed(self: &Arc<Self>, clients: &Clients, range: &Scan) -> Result<Arc<Feed>> {
         let key = (
             clients.scope.clone(),
             range.start.clone(),
@@ -128,17 +134,18 @@ impl Watches {
         if let Some(feed) = feeds.get(&key).and_then(Weak::upgrade)
             && feed.ring.borrow().failure.is_none()
         {
-            return feed;
+            return Ok(feed);
         }
+        let memory = self.memory.reserve(feed_bytes(range))?;
         let source = Source {
             watches: self.clone(),
             client: clients.txn.clone(),
             range: range.clone(),
         };
-        let feed = Arc::new(Feed::start(source, self.share(&clients.scope)));
+        let feed = Arc::new(Feed::start(source, self.share(&clients.scope), memory));
         feeds.retain(|_, feed| feed.strong_count() > 0);
         feeds.insert(key, Arc::downgrade(&feed));
-        feed
+        Ok(feed)
     }
 
     fn share(&self, scope: &Scope) -> Arc<Share> {

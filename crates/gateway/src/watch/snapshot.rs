@@ -45,7 +45,7 @@ impl<'a> Snapshot<'a> {
     pub(super) async fn next(&mut self) -> Result<Option<Bytes>> {
         let mut retries = self.feed.share.retries();
         loop {
-            match self.read().await {
+            match Box::pin(self.read()).await {
                 Err(problem) => retries.wait(problem).await?,
                 page => return page,
             }

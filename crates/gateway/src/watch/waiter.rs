@@ -26,7 +26,8 @@ use crate::clients::Clients;
 use crate::problem::{Code, Result};
 
 /// Callers usually wait in a loop, and starting a feed for each of their requests would be
-/// expensive. A feed therefore keeps running for at least this long after its last waiting request.
+/// expensive. A feed therefore keeps running for at least this long after its last waiting request,
+/// unless its memory is needed.
 const LINGER_TIME: Duration = Duration::from_secs(10);
 /// A feed normally keeps running for a while after its last waiting request. If a node has more
 /// feeds than this, a new one ends at once instead, so that unused feeds cannot pile up.
@@ -42,7 +43,7 @@ impl Watches {
         clients: &Clients,
         range: &Scan,
     ) -> Result<Arc<Feed>> {
-        let feed = self.feed(clients, range);
+        let feed = self.feed(clients, range)?;
         feed.begun().await?;
         feed.linger();
         Ok(feed)
@@ -57,7 +58,7 @@ impl Feed {
         after: Version,
         deadline: Instant,
     ) -> Result<bool> {
-        let history = self.source.client.history(after.timestamp()).await?;
+        let history = Box::pin(self.source.client.history(after.timestamp())).await?;
         if !history.contains(after) {
             return Ok(true);
         }
@@ -107,20 +108,26 @@ impl Feed {
     }
 
     /// Keeps this feed running until no request has used it for [`LINGER_TIME`]. The first call
-    /// starts the task that holds it.
+    /// lists it as lingering, and starts the task that removes it from that list.
     fn linger(self: &Arc<Self>) {
         if self.waits.fetch_add(1, Relaxed) > 0 || self.source.watches.feed_count() > LINGERING_MAX
         {
             return;
         }
-        let feed = self.clone();
+        let (watches, feed) = (self.source.watches.clone(), Arc::downgrade(self));
+        watches.memory.lingering.lock().push(self.clone());
         tokio::spawn(async move {
             let mut seen = 0;
-            while std::mem::replace(&mut seen, feed.waits.load(Relaxed)) != seen
-                || Arc::strong_count(&feed) > 1
-            {
+            let mut is_used = |feed: Arc<Feed>| {
+                // One reference is this one, and another is in the list.
+                std::mem::replace(&mut seen, feed.waits.load(Relaxed)) != seen
+                    || Arc::strong_count(&feed) > 2
+            };
+            while feed.upgrade().is_some_and(&mut is_used) {
                 sleep(LINGER_TIME).await;
             }
+            let mut lingering = watches.memory.lingering.lock();
+            lingering.retain(|other| !std::ptr::addr_eq(Arc::as_ptr(other), feed.as_ptr()));
         });
     }
 }

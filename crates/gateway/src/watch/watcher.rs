@@ -24,6 +24,7 @@ use super::feed::Feed;
 use super::ring::{Cursor, Step};
 use super::snapshot::Snapshot;
 use super::{WATCHERS_MAX, catch_up};
+use crate::budget::Reservation;
 use crate::clients::Clients;
 use crate::json;
 use crate::problem::{Code, Problem, Result};
@@ -50,6 +51,7 @@ pub(crate) struct Watcher {
     feed: Arc<Feed>,
     first: Cursor,
     _permit: OwnedSemaphorePermit,
+    _memory: Reservation,
 }
 
 impl Watcher {
@@ -58,6 +60,7 @@ impl Watcher {
         clients: &Clients,
         range: &Scan,
         start: Start,
+        caller_bytes: usize,
     ) -> Result<Self> {
         let permit = gateway
             .watches
@@ -69,7 +72,8 @@ impl Watcher {
                     "the node has {WATCHERS_MAX} watchers: use another node"
                 ))
             })?;
-        let feed = gateway.watches.feed(clients, range);
+        let memory = gateway.watches.memory.reserve(caller_bytes)?;
+        let feed = gateway.watches.feed(clients, range)?;
         let since = match start {
             Start::Since(version) => Some(version.timestamp().version()),
             Start::Now | Start::Snapshot => None,
@@ -86,6 +90,7 @@ impl Watcher {
             feed,
             first: Cursor { number, position },
             _permit: permit,
+            _memory: memory,
         })
     }
 
@@ -134,7 +139,7 @@ impl Watcher {
                     // An idle watcher repeats its `resolved` line. After a `stalled` line, the
                     // caller would take that for a recovery, so nothing is repeated then.
                     Err(_) if is_stalled => {}
-                    Err(_) => self.send_resolved(output, cursor.position).await?,
+                    Err(_) => Box::pin(self.send_resolved(output, cursor.position)).await?,
                 },
             }
         }

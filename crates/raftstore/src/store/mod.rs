@@ -53,6 +53,7 @@ use crate::region::create::{Covered, Creations, TombstoneOf};
 use crate::region::destroy::finish_destroy;
 use crate::region::snapshot::reservation::Reservations;
 use crate::shard::Shard;
+use crate::subscriptions::Subscriptions;
 use crate::system::SystemStateMachine;
 use crate::time::Now;
 
@@ -440,7 +441,9 @@ impl<E: SnapshotEngine> StoreFsm<E> {
         self.raft_shards = options.raft_shards;
         let mut regions = LocalRegions::new(1, entries);
         let journal = Journal::open(&engines.kv, now.monotonic);
-        regions.journal = Arc::new(journal.map_err(strata_storage::Error::from)?);
+        let mut journal = journal.map_err(strata_storage::Error::from)?;
+        journal.subscriptions = Subscriptions::new(options.subscription_bytes);
+        regions.journal = Arc::new(journal);
         for shard in &mut apply_shards {
             shard.journal = regions.journal.clone();
         }

@@ -78,6 +78,7 @@ pub fn store_options(
         max_uncommitted_bytes: raft.max_uncommitted_size.0,
         max_apply_backlog_bytes: store.max_apply_backlog_size.bytes(),
         entry_cache_bytes: Budgets::of(config).entry_cache,
+        subscription_bytes: Budgets::of(config).held_surveys as usize,
         max_message_bytes: raft.max_message_size.0,
         max_inflight_messages: raft.max_inflight_messages as usize,
         inbox_capacity: store.inbox_messages as usize,
@@ -179,6 +180,7 @@ mod tests {
             raft_shards: ours.raft_shards,
             held_log_bytes_max: ours.held_log_bytes_max,
             entry_cache_bytes: ours.entry_cache_bytes,
+            subscription_bytes: ours.subscription_bytes,
             snapshot_memory_bytes: ours.snapshot_memory_bytes,
             ..StoreOptions::default()
         };

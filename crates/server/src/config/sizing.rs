@@ -3,7 +3,8 @@
 //!
 //! The caches and the budgets for clients add up to less than three quarters of the limit. The rest
 //! is for the binary, the allocator, and the queues that carry a write to the log and to the
-//! followers. The HTTP API takes its budget from that rest. `docs/settings.md` has the table.
+//! followers. The HTTP API and held surveys take their budgets from that rest, and from what the
+//! caches and the other budgets leave unused. `docs/settings.md` has the table.
 
 use std::ops::Range;
 
@@ -29,6 +30,7 @@ const MEMORY_FOR_MEMTABLES: Range<u64> = 4 * GIB..8 * GIB;
 /// The settings that [`fit`] derives, unless the user has set them.
 pub(super) const DERIVED_KEYS: &[&str] = &[
     "raft.max-inflight-messages",
+    "server.max-connections",
     "storage.background-threads",
     "storage.block-cache-size",
     "storage.flush-log-size",
@@ -79,6 +81,10 @@ pub struct Budgets {
     pub(crate) entry_cache: u64,
     /// Budget for the bodies and responses of the HTTP API, which also sizes those of its watches.
     pub http_api: u64,
+    /// Budget for what the HTTP API's waiting requests, watchers and feeds take while nothing changes.
+    pub http_waits: u64,
+    /// Budget for the surveys that the store holds for the watches of all nodes and clients.
+    pub(crate) held_surveys: u64,
     /// Budget for the snapshots that a store with a full disk sends. Such a store takes few writes,
     /// so this is half of the memory that the block cache and the memtables leave.
     pub(crate) snapshots: u64,
@@ -102,6 +108,8 @@ impl Budgets {
             responses: (limit / 8).min(2 * config.store.max_answer_size.0),
             entry_cache: limit / 32,
             http_api: limit / 16,
+            http_waits: limit / 3,
+            held_surveys: limit / 8,
             snapshots: limit.saturating_sub(MEMORY_BASE + engine) / 2,
         }
     }
@@ -231,6 +239,12 @@ fn derive(config: &mut Config, machine: Machine, is_disk_small: bool) {
             "transport.queue-size",
             &mut transport.queue_size.0,
             share(8, 64 * MIB),
+        ),
+        // An idle connection takes up to half of this much.
+        (
+            "server.max-connections",
+            &mut server.max_connections,
+            (limit / (64 * KIB)).min(8192),
         ),
         // This setting bounds how much a leader reads from its log for a lagging follower, and how
         // much the follower buffers.

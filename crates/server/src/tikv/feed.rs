@@ -91,9 +91,9 @@ impl TikvService {
             };
             return Ok(Response::new(response.unwrap_or_default()));
         }
-        let (response, region_error, error) = self
-            .unary_other("survey", caller, time, context.as_ref(), None, call)
-            .await;
+        let traced = self.unary_other("survey", caller, time, context.as_ref(), None, call);
+        // A held survey would keep the memory of this future while it waits.
+        let (response, region_error, error) = Box::pin(traced).await;
         Ok(Response::new(SurveyResponse {
             region_error,
             error,

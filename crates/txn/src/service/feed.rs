@@ -39,9 +39,11 @@ const UNBLOCK_TIME: Duration = Duration::from_millis(500);
 const PUSHES_MAX: usize = 1024;
 /// Maximum time for which a survey is held.
 const HOLD_TIME_MAX: Duration = Duration::from_secs(60);
-/// The memory that is reserved for a held survey, and for each of its regions.
-const HELD_BYTES: usize = 4096;
+/// The memory that is reserved for a held survey, including its call's task and HTTP/2 stream, and for
+/// each of its regions. It also keeps this many copies of its range.
+const HELD_BYTES: usize = 10 << 10;
 const HELD_REGION_BYTES: usize = 256;
+const HELD_RANGE_COPIES: usize = 3;
 
 impl TxnService {
     /// Changes: returns a page of a region's changes.
@@ -299,7 +301,7 @@ impl TxnService {
         if request.hold_ms != 0 {
             return Ok(self.hold(&request, deadline).await.unwrap_or_default());
         }
-        self.reach(request.to_ts, self.sync(deadline)).await?;
+        Box::pin(self.reach(request.to_ts, self.sync(deadline))).await?;
         // A commit leaves this list only after it has entered the log, so the views are read later.
         let busy = self.in_flight.regions_up_to(Timestamp(request.to_ts));
         let regions = self.host.cluster().replicas();
@@ -336,9 +338,11 @@ impl TxnService {
         };
         let [start, end] = boundaries(range);
         let (start, end) = keys::data_range(&start, &end);
+        let bytes = HELD_BYTES
+            + HELD_REGION_BYTES * request.cursors.len()
+            + HELD_RANGE_COPIES * (start.len() + end.len());
         let keys = (api_of(range)? == Api::V2, start.into(), end.into());
         let (journal, now) = (self.journal(), self.host.now());
-        let bytes = HELD_BYTES + HELD_REGION_BYTES * request.cursors.len();
         let _memory = journal.subscriptions.reserve(bytes)?;
         let mut changes = FuturesUnordered::new();
         for cursor in &request.cursors {

@@ -53,7 +53,8 @@ pub(crate) enum Wake {
 
 impl HeldSurveys {
     /// Asks each store that has no held survey, and returns whether every change will be reported.
-    pub(crate) fn renew(&mut self, feed: &Feed) -> bool {
+    /// If `reserve` refuses the number of stores, no survey is held.
+    pub(crate) fn renew(&mut self, feed: &Feed, reserve: impl FnOnce(usize) -> bool) -> bool {
         let mut stores = BTreeMap::<u64, Vec<_>>::new();
         for cursor in feed.cursors.values() {
             let Some(region) = &cursor.region else {
@@ -71,6 +72,9 @@ impl HeldSurveys {
             }
         }
         let mut old = std::mem::take(&mut self.0);
+        if !reserve(stores.len()) {
+            return false;
+        }
         for (store_id, cursors) in stores {
             let region_ids = Vec::from_iter(cursors.iter().map(|cursor| cursor.region_id));
             let held = old
@@ -116,7 +120,7 @@ impl HeldSurveys {
             if changed.iter().any(|replica| feed.lags(replica)) {
                 return Wake::Changed;
             }
-            self.renew(feed);
+            self.renew(feed, |_| true);
         }
     }
 }

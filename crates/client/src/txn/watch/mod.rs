@@ -123,6 +123,11 @@ pub trait WatchLimits: Send + Sync {
     /// was complete and left nothing pending, and it is listening for the stores' reports.
     fn set_at_rest(&mut self, _is_at_rest: bool) {}
 
+    /// Reserves the memory to keep a survey at this many stores. Without it, the watch polls.
+    fn reserve_surveys(&mut self, _stores: usize) -> bool {
+        true
+    }
+
     /// Reports the size of the buffer. An error ends the watch.
     fn resize(&mut self, bytes: usize) -> TxnResult<()>;
 }
@@ -283,7 +288,8 @@ impl Watcher {
                 return Err(TxnError::Refused(WATCHED_DELETED.then("")));
             }
             self.await_round().await;
-            if let Some(reason) = self.run_round().await? {
+            // A round's future is large, and a node has thousands of watches that are idle.
+            if let Some(reason) = Box::pin(self.run_round()).await? {
                 return Ok(Some(WatchEvent::Stalled(reason)));
             }
         }

@@ -51,7 +51,8 @@ impl Watcher {
         feed.is_woken = outlook == Outlook::Behind;
         let mut is_idle = outlook == Outlook::Current && self.buffer.versions.is_empty();
         while outlook != Outlook::Unknown && !feed.is_woken {
-            let is_pushed = self.held.renew(feed) && is_idle;
+            let reserve = |stores| limits.as_mut().is_none_or(|it| it.reserve_surveys(stores));
+            let is_pushed = self.held.renew(feed, reserve) && is_idle;
             let (step, round_at) = match is_pushed {
                 true => (
                     self.interval.max(IDLE_INTERVAL),
@@ -85,7 +86,7 @@ impl Watcher {
                             Some(is_quiet) => is_quiet,
                             None => {
                                 limits.next_round().await;
-                                feed.renew_hints().await
+                                Box::pin(feed.renew_hints()).await
                             }
                         };
                     }
