@@ -28,13 +28,11 @@ const HEADER_BYTES: usize = 1 + size_of::<u64>();
 /// than a quarter of its size. The text of a transaction is then at most a quarter larger than the
 /// same changes in a watch's buffer.
 const SAVED_BYTES_MIN: usize = 64;
-/// Maximum size of a chunk of plain text.
-const CHUNK_BYTES: usize = 64 << 10;
+/// Maximum size of a chunk of plain text. Smaller pieces are joined up to this size, because each chunk
+/// costs a write to the socket. A caller that does not read keeps one chunk in memory, outside any budget.
+const CHUNK_BYTES: usize = 16 << 10;
 /// How much of a packed value is encoded at a time. No budget counts that copy.
-const PIECE_BYTES: usize = 4 << 10;
-/// Small pieces of a response's body are joined into chunks of up to this size, because each chunk
-/// costs a write to the socket.
-const JOINED_BYTES: usize = 16 << 10;
+const PIECE_BYTES: usize = 2 << 10;
 
 pub(crate) struct Document {
     buffer: Buffer,
@@ -145,7 +143,7 @@ fn chunks(text: Bytes) -> impl Iterator<Item = Bytes> {
     std::iter::from_fn(move || {
         let mut parts = vec![pieces.next()?];
         let mut bytes = parts[0].len();
-        while let Some(piece) = pieces.next_if(|piece| bytes + piece.len() <= JOINED_BYTES) {
+        while let Some(piece) = pieces.next_if(|piece| bytes + piece.len() <= CHUNK_BYTES) {
             bytes += piece.len();
             parts.push(piece);
         }
@@ -257,7 +255,7 @@ mod tests {
             let expected = json!(vec![json!({"hex": "ff".repeat(length)}); 1000]).to_string();
             let sent = Vec::from_iter(chunks(document.freeze()));
             assert!(sent.concat() == expected.as_bytes(), "{length}");
-            assert!(sent.len() <= 1 + expected.len() / (JOINED_BYTES / 2));
+            assert!(sent.len() <= 1 + expected.len() / (CHUNK_BYTES / 2));
         }
     }
 

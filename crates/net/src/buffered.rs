@@ -60,6 +60,8 @@ pub struct BufferedSocket {
 struct Shared {
     socket: Either<Socket, DuplexStream>,
     buffer: BytesMut,
+    /// Whether small writes are buffered.
+    coalesces: bool,
     /// Whether a write to the socket has failed. The unsent bytes are then discarded.
     lost: bool,
     /// Whether the task has yielded since the buffer was last empty.
@@ -88,6 +90,7 @@ impl BufferedSocket {
             shared: Arc::new(Mutex::new(Shared {
                 socket,
                 buffer: BytesMut::new(),
+                coalesces: true,
                 lost: false,
                 yielded: false,
                 read: 0,
@@ -95,6 +98,12 @@ impl BufferedSocket {
                 failed: None,
             })),
         }
+    }
+
+    /// Sends all further writes directly. A connection with one request at a time has nothing to
+    /// coalesce, and if its client reads slowly, the buffer would only take memory.
+    pub fn write_through(&self) {
+        self.shared.lock().coalesces = false;
     }
 
     /// Returns the total number of bytes received.
@@ -160,11 +169,11 @@ impl Shared {
         parts: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let bytes: usize = parts.iter().map(|part| part.len()).sum();
-        let large = bytes >= LARGE_BYTES;
-        if large || self.failed.is_some() || self.buffer.len() >= BUFFER_BYTES_MAX {
+        let is_direct = bytes >= LARGE_BYTES || !self.coalesces;
+        if is_direct || self.failed.is_some() || self.buffer.len() >= BUFFER_BYTES_MAX {
             ready!(self.poll_buffer(context))?;
         }
-        if large {
+        if is_direct {
             assert!(
                 self.buffer.is_empty(),
                 "{bytes} bytes would overtake {} in the buffer",

@@ -248,3 +248,12 @@ async fn connection_yields_between_large_reads() {
     socket.drive(connection).await;
     assert_eq!(got, sent);
 }
+
+#[tokio::test]
+async fn socket_that_writes_through_buffers_nothing() {
+    let (mut socket, mut far) = pair().await;
+    socket.write_through();
+    socket.write_all(&bytes(0, 100)).await.unwrap();
+    assert_eq!(buffered(&socket), 0);
+    far.read_exact(&mut [0; 100]).await.unwrap();
+}

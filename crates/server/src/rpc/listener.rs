@@ -7,7 +7,7 @@
 //! the HTTP/2 preface in that time. Such a connection would otherwise count against the connection
 //! limit forever. When the node stops, connections get some time to complete their requests.
 //!
-//! If several responses on a connection are ready at the same time, they are written together
+//! If several responses on an HTTP/2 connection are ready at the same time, they are written together
 //! ([`BufferedSocket`]).
 //!
 //! `slots` decides which connection to evict when there are too many, and `routing` dispatches each
@@ -372,6 +372,9 @@ async fn serve_http(
     head: Vec<u8>,
     stopping: &mut watch::Receiver<bool>,
 ) -> Result<(), StdError> {
+    if head != HTTP2_PREFACE {
+        socket.write_through();
+    }
     let whole = tokio::io::join(Cursor::new(head).chain(socket.clone()), socket.clone());
     let service = TowerToHyperService::new(services);
     let mut connection = pin!(builder.serve_connection(TokioIo::new(whole), service));
