@@ -5,13 +5,15 @@ With SOAK in the environment, the tests are longer, and check limits on time.
 
 import json
 import os
+import socket
 import tempfile
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from dataclasses import replace
-from http.client import HTTPConnection
-from itertools import takewhile
+from functools import partial
+from http.client import HTTPConnection, HTTPResponse
+from itertools import islice, takewhile
 
 from strata_http import put
 from support import MIB, Client, equal, eventually
@@ -34,6 +36,10 @@ def open_together(stack: ExitStack, api: Client, query: str, count: int) -> list
     for connection in connections:
         connection.request("GET", api.path(f"watch?{query}"))
     return connections
+
+
+def has_unread_events(connection: HTTPConnection) -> bool:
+    return len(connection.sock.recv(4096, socket.MSG_PEEK)) == 4096
 
 
 def test_resumed_watchers_share_their_scans_and_stay_current(api: Client) -> None:
@@ -92,7 +98,10 @@ def test_slow_reader_gets_its_whole_snapshot(api: Client) -> None:
 
 
 def test_unread_snapshots_wait_and_end_no_watch(api: Client) -> None:
-    keys = load(api, 600, "v" * 10_000)
+    # An unread snapshot holds at least one value.
+    keys = [f"{api.prefix}{number:06}" for number in range(8)]
+    for key in keys:
+        api.put(key, b"v" * 600_000)
     other = replace(api, keyspace=None)
     with other.watch(f"key={api.prefix}") as running, ExitStack() as stack:
         unread = open_together(stack, api, f"prefix={api.prefix}&snapshot=true", 24)
@@ -110,6 +119,31 @@ def test_unread_snapshots_wait_and_end_no_watch(api: Client) -> None:
         with ThreadPoolExecutor(len(unread)) as pool:
             for found in pool.map(read, range(len(unread))):
                 equal(found, keys)
+
+
+def test_idle_callers_delay_no_catch_up_and_later_get_every_event(api: Client) -> None:
+    since = api.put(api.prefix)
+    # Each of these catch-ups has more changes than fit in its buffer.
+    keys = [f"{api.prefix}k{number:03}" for number in range(120)]
+    for key in keys:
+        api.put(key, b"v" * 100_000)
+
+    def read(response: HTTPResponse) -> list[str]:
+        events = (it for it in map(json.loads, response) if it["type"] in ("put", "error"))
+        return [event.get("key", event) for event in islice(events, len(keys))]
+
+    with ExitStack() as stack:
+        idle = []
+        for start in [f"since={since}"] * 4 + ["snapshot=true"] * 12:
+            [connection] = open_together(stack, api, f"prefix={api.prefix}k&{start}", 1)
+            idle.append(connection.getresponse())
+            # The next watch then cannot share this one's catch-up.
+            eventually(partial(has_unread_events, connection))
+        [connection] = open_together(stack, api, f"prefix={api.prefix}k&since={since}", 1)
+        equal(read(connection.getresponse()), keys)
+        # If these had been in the way, the node would have closed them first.
+        for response in idle[:5]:
+            equal(read(response), keys)
 
 
 def test_transaction_of_small_binary_values_reaches_every_watcher(api: Client) -> None:

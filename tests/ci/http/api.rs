@@ -166,7 +166,7 @@ async fn backlogs_and_large_values_reach_their_watchers_on_a_small_node() {
     }
     let options = one_node().with("STRATA_SERVER_MEMORY_LIMIT", "256MiB");
     let cluster = Cluster::start_with(options).await;
-    for test in ["largest", "binary", "unread", "slow", "resumed"] {
+    for test in ["largest", "binary", "unread", "slow", "resumed", "idle"] {
         let test = format!("backlogs.{test}");
         cluster.start_http_tests(&[&test]).succeeded().await;
     }

@@ -27,6 +27,12 @@ use crate::wait_memory::{SURVEY_BYTES, SURVEYS_INCLUDED};
 /// stay in one batch, because a watcher can resume only between timestamps.
 pub(super) const BATCH_BYTES: usize = 1 << 20;
 
+/// Returns the size of the next batch of a catch-up, or page of a snapshot, whose earlier ones have had
+/// `sent_bytes`. A caller that stops reading keeps one in memory, so they grow only as it reads.
+pub(super) fn batch_bytes(sent_bytes: usize) -> usize {
+    (sent_bytes / 4).clamp(BATCH_BYTES / 16, BATCH_BYTES)
+}
+
 #[derive(Serialize)]
 #[serde(tag = "type", rename_all = "lowercase")]
 pub(super) enum Event {
@@ -182,7 +188,8 @@ impl Batches {
         Ok((batches, signal))
     }
 
-    pub(super) async fn next(&mut self) -> Result<Batch> {
+    /// Returns the next batch, which ends before the next timestamp once it has `bytes`.
+    pub(super) async fn next(&mut self, bytes: usize) -> Result<Batch> {
         let from_ts = self.resolved_ts;
         let mut output = Document::new(&self.budget);
         let mut lines = Vec::new();
@@ -192,7 +199,7 @@ impl Batches {
                 Some(next) => next,
                 None => self.read_event().await?,
             };
-            if ts != ALWAYS && ts > latest_ts && output.packed_len() >= BATCH_BYTES {
+            if ts != ALWAYS && ts > latest_ts && output.packed_len() >= bytes {
                 self.next = Some((ts, event));
                 ts = latest_ts;
                 event = Event::Resolved {

@@ -26,7 +26,7 @@ use strata_client::Timestamp;
 use tokio::sync::{SemaphorePermit, mpsc};
 use tokio::time::sleep;
 
-use super::batch::{Batch, Batches, Role};
+use super::batch::{Batch, Batches, Role, batch_bytes};
 use super::feed::Feed;
 use super::ring::Cursor;
 use crate::problem::Result;
@@ -161,6 +161,7 @@ async fn deliver(members: &mut Vec<Member>, delivery: Result<Delivery>) {
 struct CatchUp<'a> {
     feed: &'a Feed,
     batches: Batches,
+    sent_bytes: usize,
     /// The number of the ring's next batch, and a timestamp that was taken after reading that
     /// number. Once the catch-up has reached the timestamp, it has covered all earlier batches of
     /// the ring. Their own last timestamp would not prove that, because an erasure has no exact
@@ -185,6 +186,7 @@ impl<'a> CatchUp<'a> {
         let mut catch_up = Self {
             feed,
             batches,
+            sent_bytes: 0,
             target: None,
         };
         let delivery = {
@@ -211,7 +213,8 @@ impl<'a> CatchUp<'a> {
             let position = self.feed.source.client.timestamp().await?.version();
             self.target = Some(Cursor { number, position });
         }
-        let batch = self.batches.next().await?;
+        let batch = self.batches.next(batch_bytes(self.sent_bytes)).await?;
+        self.sent_bytes += batch.text.len();
         let reached = self.target.take_if(|target| target.position <= batch.to_ts);
         Ok((Arc::new(batch), reached.map_or(0, |target| target.number)))
     }

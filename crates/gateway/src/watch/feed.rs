@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::batch::{Batches, Role, Source};
+use super::batch::{BATCH_BYTES, Batches, Role, Source};
 use super::catch_up::Groups;
 use super::ring::Ring;
 use super::share::Share;
@@ -102,7 +102,7 @@ async fn fill(
     };
     let filling = async {
         loop {
-            let batch = batches.next().await?;
+            let batch = batches.next(BATCH_BYTES).await?;
             let is_scarce = watches.budget.used() > watches.budget.limit / 2;
             // A waiting request must learn of an erasure, but an erasure has no exact timestamp. It
             // is complete by now, so the current timestamp stands in for it.

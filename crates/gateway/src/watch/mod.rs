@@ -37,7 +37,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use strata_client::Scan;
-use tokio::sync::Semaphore;
+use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, sleep_until};
 
 use crate::budget::MemoryBudget;
@@ -79,6 +79,8 @@ pub(crate) struct Watches {
     budget: Arc<MemoryBudget>,
     /// The memory of snapshots and catch-ups.
     backlogs: Arc<MemoryBudget>,
+    /// Notified while a snapshot or a catch-up waits for that memory.
+    shortage: Arc<Notify>,
     shares: Mutex<HashMap<Scope, Weak<Share>>>,
     is_cut_off: Arc<dyn Fn() -> bool + Send + Sync>,
     watchers: Arc<Semaphore>,
@@ -104,6 +106,7 @@ impl Watches {
             buffer_bytes,
             budget: MemoryBudget::new(BUFFER_SHARE * buffer_bytes),
             backlogs: MemoryBudget::new(2 * buffer_bytes),
+            shortage: Arc::default(),
             shares: Mutex::default(),
             is_cut_off,
             watchers: Arc::new(Semaphore::new(WATCHERS_MAX)),
@@ -153,7 +156,7 @@ impl Watches {
         if let Some(share) = shares.get(scope).and_then(Weak::upgrade) {
             return share;
         }
-        let share = Arc::new(Share::new(&self.backlogs));
+        let share = Arc::new(Share::new(&self.backlogs, self.shortage.clone()));
         shares.retain(|_, share| share.strong_count() > 0);
         shares.insert(scope.clone(), Arc::downgrade(&share));
         share

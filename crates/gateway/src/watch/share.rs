@@ -4,12 +4,12 @@
 //! be arbitrarily slow. With a single budget, one user's slow callers could stop everybody's
 //! watches. Each *scope*, which here means a user and a keyspace, therefore gets a *share*: a
 //! limited part of the memory, and a limited number of scans at a time. A read that finds its share
-//! full waits and retries.
+//! full waits and retries. Meanwhile, it asks the watchers with slow callers to leave their catch-ups.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{Mutex, Semaphore};
+use tokio::sync::{Mutex, Notify, Semaphore};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::batch::BATCH_BYTES;
@@ -26,22 +26,33 @@ const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// How long a watch's snapshot or catch-up may wait for memory. This is ample if a caller that has
 /// stopped reading holds the memory, because the node closes its connection within a minute.
 const WAIT_TIME_MAX: Duration = Duration::from_secs(300);
+/// A caller counts as slow once it has taken this long to read a batch.
+const SLOW_TIME: Duration = Duration::from_secs(1);
 
 pub(super) struct Share {
     pub(super) budget: Arc<MemoryBudget>,
     pub(super) scans: Semaphore,
     /// The reads that wait for memory. The limit on watchers bounds their number.
     queue: Mutex<()>,
+    /// Notified repeatedly while a read of any scope waits for memory.
+    shortage: Arc<Notify>,
 }
 
 impl Share {
     /// Creates a share that leaves a quarter of `backlogs` to the other scopes.
-    pub(super) fn new(backlogs: &Arc<MemoryBudget>) -> Self {
+    pub(super) fn new(backlogs: &Arc<MemoryBudget>, shortage: Arc<Notify>) -> Self {
         Self {
             budget: backlogs.part(backlogs.limit / 4 * 3),
             scans: Semaphore::new(SCANS_MAX),
             queue: Mutex::default(),
+            shortage,
         }
+    }
+
+    /// Completes once [`SLOW_TIME`] has passed, and another read waits for memory.
+    pub(super) async fn wanted_back(&self) {
+        sleep(SLOW_TIME).await;
+        self.shortage.notified().await;
     }
 
     pub(super) fn retries(&self) -> Retries<'_> {
@@ -76,7 +87,12 @@ impl Retries<'_> {
         if !is_exhaustion(&problem) {
             return Err(problem);
         }
-        let Share { budget, queue, .. } = self.share;
+        let Share {
+            budget,
+            queue,
+            shortage,
+            ..
+        } = self.share;
         self.wanted_bytes = (budget.limit / 4 * 3).min(2 * self.wanted_bytes);
         self.pause = PAUSE_MAX.min(2 * self.pause);
         let waiting = async {
@@ -87,6 +103,7 @@ impl Retries<'_> {
                 if budget.free() >= self.wanted_bytes {
                     return;
                 }
+                shortage.notify_waiters();
             }
         };
         timeout_at(self.deadline, waiting)
@@ -103,7 +120,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn read_waits_only_for_its_own_scope_and_not_forever() {
         let backlogs = MemoryBudget::new(16 * BATCH_BYTES);
-        let [full, other] = [(); 2].map(|()| Share::new(&backlogs));
+        let [full, other] = [(); 2].map(|()| Share::new(&backlogs, Arc::default()));
         let mut held = full.budget.reservation();
         held.resize(full.budget.limit).unwrap();
         other.retries().wait(exhausted()).await.unwrap();
@@ -113,5 +130,24 @@ mod tests {
         assert_eq!(began.elapsed(), WAIT_TIME_MAX);
         drop(held);
         full.retries().wait(exhausted()).await.unwrap();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_caller_keeps_its_memory_until_another_read_waits() {
+        let share = Share::new(&MemoryBudget::new(16 * BATCH_BYTES), Arc::default());
+        let mut held = share.budget.reservation();
+        held.resize(share.budget.limit).unwrap();
+        let alone = tokio::time::timeout(WAIT_TIME_MAX, share.wanted_back());
+        assert!(alone.await.is_err());
+        let slow = async {
+            share.wanted_back().await;
+            drop(held);
+        };
+        let (began, mut retries) = (Instant::now(), share.retries());
+        futures::future::join(slow, retries.wait(exhausted()))
+            .await
+            .1
+            .unwrap();
+        assert!((SLOW_TIME..2 * SLOW_TIME).contains(&began.elapsed()));
     }
 }

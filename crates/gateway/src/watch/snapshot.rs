@@ -7,7 +7,7 @@
 use bytes::Bytes;
 use strata_client::{Scan, Timestamp};
 
-use super::batch::{BATCH_BYTES, Event};
+use super::batch::{Event, batch_bytes};
 use super::feed::Feed;
 use crate::document::Document;
 use crate::json::{Data, Text};
@@ -26,6 +26,7 @@ pub(super) struct Snapshot<'a> {
     scans: &'a Turns,
     timestamp: Timestamp,
     rest: Scan,
+    sent_bytes: usize,
 }
 
 impl<'a> Snapshot<'a> {
@@ -34,6 +35,7 @@ impl<'a> Snapshot<'a> {
             feed,
             scans,
             timestamp: Timestamp::from_version(position),
+            sent_bytes: 0,
             rest: Scan {
                 limit: Some(ITEMS_FIRST),
                 ..feed.source.range.clone()
@@ -68,7 +70,7 @@ impl<'a> Snapshot<'a> {
                     value: Data(item.value),
                     version: Text(history.version(item.committed)),
                 })?;
-                if text.packed_len() >= BATCH_BYTES {
+                if text.packed_len() >= batch_bytes(self.sent_bytes) {
                     break 'filling;
                 }
             }
@@ -77,7 +79,8 @@ impl<'a> Snapshot<'a> {
             return Ok(None);
         }
         self.rest.start = strata_keys::successor(&last_key).into();
-        self.rest.limit = Some((count * BATCH_BYTES).div_ceil(text.packed_len()));
+        self.sent_bytes += text.packed_len();
+        self.rest.limit = Some((count * batch_bytes(self.sent_bytes)).div_ceil(text.packed_len()));
         Ok(Some(text.freeze()))
     }
 }

@@ -8,6 +8,7 @@
 //! ends with an `error` line that says why.
 
 use std::convert::Infallible;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -184,8 +185,19 @@ impl Watcher {
                     "a range was deleted while the watch was behind: take a new snapshot",
                 ));
             }
-            self.send_batch(output, &batch, cursor).await?;
             cursor.number = cursor.number.max(number);
+            {
+                let mut sending = pin!(self.send_batch(output, &batch, cursor));
+                tokio::select! {
+                    sent = &mut sending => sent?,
+                    // A slow caller must not hold up others with the catch-up's buffers. The watcher
+                    // leaves, and joins again from its position once the caller has read this batch.
+                    () = self.feed.share.wanted_back() => {
+                        drop(deliveries);
+                        return sending.await;
+                    }
+                }
+            }
             if !matches!(self.feed.ring.borrow().step(*cursor), Step::CatchUp) {
                 break;
             }
