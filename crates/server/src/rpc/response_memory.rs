@@ -9,6 +9,10 @@
 //! only one such result is held at a time. The remaining quarter is left free, so that a smaller
 //! unread response does not block the large result.
 //!
+//! A read from other stores cannot drop its result in time, so it reserves its maximum size *ahead*. Its
+//! parts need reservations too, on this store or another. All reservations that are made ahead therefore
+//! take at most that remaining quarter, or they could wait for each other.
+//!
 //! Responses below [`COUNTED_BYTES_MIN`] are not counted. Their total size is bounded by the limit
 //! on calls in flight.
 
@@ -37,6 +41,8 @@ pub(crate) struct ResponseMemory {
     free: Arc<Semaphore>,
     /// Maximum number of permits for one response.
     units_max: u32,
+    /// The permits that may be reserved ahead.
+    ahead: Arc<Semaphore>,
     waits: IntCounter,
 }
 
@@ -67,6 +73,7 @@ impl ResponseMemory {
         ResponseMemory {
             free: Arc::new(Semaphore::new(units as usize)),
             units_max: units / 4 * 3,
+            ahead: Arc::new(Semaphore::new(units as usize / 4)),
             waits,
         }
     }
@@ -102,6 +109,28 @@ impl ResponseMemory {
                 backoff_ms: BUSY_MS,
             }),
         }
+    }
+
+    /// Waits for `bytes_max` of memory, and then runs `read`. Returns its result, and as much of the
+    /// memory as `size` says that the result needs.
+    pub(crate) async fn hold_ahead<T>(
+        &self,
+        bytes_max: usize,
+        read: impl Future<Output = T>,
+        size: impl FnOnce(&T) -> usize,
+    ) -> (T, Held) {
+        const OPEN: &str = "the semaphore is never closed";
+        let units = self.units_of(bytes_max).min(self.units_max / 3);
+        let _turn = self.ahead.acquire_many(units).await.expect(OPEN);
+        let mut permit = self
+            .free
+            .clone()
+            .acquire_many_owned(units)
+            .await
+            .expect(OPEN);
+        let result = read.await;
+        drop(permit.split(units.saturating_sub(self.units_of(size(&result))) as usize));
+        (result, permit.into())
     }
 
     fn units_of(&self, bytes: usize) -> u32 {
@@ -175,6 +204,28 @@ mod tests {
         assert_eq!(memory.free.available_permits(), all / 2);
         drop(rest);
         assert_eq!(memory.free.available_permits(), all);
+    }
+
+    #[tokio::test]
+    async fn read_from_other_stores_reserves_first_and_leaves_room_for_its_parts() {
+        let memory = two_mebibytes();
+        let all = memory.free.available_permits();
+        let unread = [0; 2].map(|_| memory.try_hold(1 << 20).unwrap());
+        let read = || async {
+            tokio::task::yield_now().await;
+            memory.try_hold(9 << 20).expect("the largest part fits");
+        };
+        let reads =
+            (0..8).map(|_| async { drop(memory.hold_ahead(4 << 20, read(), |()| 0).await) });
+        let mut reads = Box::pin(futures::future::join_all(reads));
+        assert!(timeout(Duration::from_millis(1), &mut reads).await.is_err());
+        drop(unread);
+        reads.await;
+        let ((), held) = memory.hold_ahead(4 << 20, read(), |()| 8 << 10).await;
+        assert_eq!(
+            (held.bytes(), memory.free.available_permits()),
+            (8 << 10, all - 8)
+        );
     }
 
     #[tokio::test]

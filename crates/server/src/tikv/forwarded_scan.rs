@@ -31,7 +31,7 @@ use crate::security::Caller;
 
 /// The client rejects larger responses.
 const RESPONSE_BYTES_MAX: usize = 4 << 20;
-/// The pause before a region is looked up again.
+/// The pause before a scan starts again.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 impl TikvService {
@@ -59,26 +59,43 @@ impl TikvService {
         if !is_forwardable {
             return Err(Status::failed_precondition(&error.message));
         }
-        let left = || deadline.saturating_sub(self.store.now());
-        let forwarded = timeout(left(), Box::pin(self.forward(caller, scan, time))).await;
-        response.get_mut().kvs =
-            forwarded.map_err(|_| Status::deadline_exceeded(&error.message))??;
-        let held = self
-            .responses
-            .hold(response.get_ref().encoded_len(), left())
-            .await;
-        let held = held.map_err(|error| Status::resource_exhausted(error.to_string()))?;
+        let forwarding = async {
+            loop {
+                let read = self.forward(caller.clone(), scan.clone(), time);
+                let size = |rows: &Result<Option<Vec<KvPair>>, Status>| {
+                    rows.iter()
+                        .flatten()
+                        .flatten()
+                        .map(KvPair::encoded_len)
+                        .sum()
+                };
+                let (rows, held) = self
+                    .responses
+                    .hold_ahead(RESPONSE_BYTES_MAX, read, size)
+                    .await;
+                if let Some(rows) = rows? {
+                    return Ok::<_, Status>((rows, held));
+                }
+                // A scan that waits for a leader holds no memory, so it does not delay the others.
+                sleep(RETRY_PAUSE).await;
+            }
+        };
+        let left = deadline.saturating_sub(self.store.now());
+        let forwarded = timeout(left, Box::pin(forwarding)).await;
+        let (rows, held) = forwarded.map_err(|_| Status::deadline_exceeded(&error.message))??;
+        response.get_mut().kvs = rows;
         response.extensions_mut().insert(held);
         Ok(response)
     }
 
     /// Reads the rows of a scan, up to the end of its region, from the leaders that have them now.
+    /// Returns `None` if a region must be looked up again.
     async fn forward(
         &self,
         caller: Arc<Caller>,
         mut scan: RawScanRequest,
         time: Duration,
-    ) -> Result<Vec<KvPair>, Status> {
+    ) -> Result<Option<Vec<KvPair>>, Status> {
         let region_id = scan.context.take().unwrap_or_default().region_id;
         let lookup = calls::GetRegionById(GetRegionByIdRequest {
             region_id,
@@ -99,8 +116,7 @@ impl TikvService {
         let (leaders, mut rows, mut bytes) = (Leaders { tikv: self, caller }, Vec::new(), 0);
         while scan.limit > 0 && is_before(&scan.start_key, &scan.end_key) {
             let Some((mut part, next)) = self.first_part(&leaders, scan.clone(), time).await else {
-                sleep(RETRY_PAUSE).await;
-                continue;
+                return Ok(None);
             };
             bytes += part.encoded_len();
             if bytes > RESPONSE_BYTES_MAX {
@@ -115,7 +131,7 @@ impl TikvService {
             }
             scan.start_key = next;
         }
-        Ok(rows)
+        Ok(Some(rows))
     }
 
     /// Scans the region in which a scan starts. Returns the response and that region's end, or `None` if
