@@ -1,13 +1,30 @@
 //! Starts the Python tests of the HTTP API, which are in `tests/http_api`.
 
 use crate::process::strata_command;
-use crate::{ClientProgram, Cluster, strata_binary};
+use crate::steps::overload::assert_memory;
+use crate::{ClientProgram, Cluster, ClusterOptions, has_tools, strata_binary};
 use std::path::Path;
 
 /// The users of `users.py`.
 const USERS: [&str; 4] = ["alice", "bob", "carol", "stranger"];
 
 impl Cluster {
+    /// Runs these tests of `tests/http_api/run.py` in turn, on nodes with a memory limit of `mib`.
+    ///
+    /// # Panics
+    /// If a test fails, or a node exceeds its limit.
+    pub async fn check_http_memory(options: ClusterOptions, mib: u64, tests: &[&str]) {
+        if !has_tools("HTTP API", &["python3"]) {
+            return;
+        }
+        let options = options.with("STRATA_SERVER_MEMORY_LIMIT", format!("{mib}MiB"));
+        let mut cluster = Cluster::start_with(options.stable()).await;
+        for test in tests {
+            cluster.start_http_tests(&[test]).succeeded().await;
+            println!("{test}: {} MiB", assert_memory(&mut cluster, mib << 20));
+        }
+    }
+
     /// Starts these tests of `tests/http_api/run.py`, which enables the HTTP API.
     ///
     /// # Panics

@@ -1,9 +1,9 @@
-//! The HTTP API behind nginx and HAProxy, and with generated clients. This file provides clusters
+//! The HTTP API behind nginx and HAProxy, with generated clients, and at its limits. This file provides clusters
 //! and faults for the Python tests in `tests/http_api`.
 
 use strata_tests::nemesis::{NemesisOptions, run_nemesis};
 use strata_tests::network::between;
-use strata_tests::{Cluster, has_tools};
+use strata_tests::{Cluster, ClusterOptions, has_tools};
 
 fn has_proxy(proxy: &str) -> bool {
     has_tools("HTTP proxy", &["python3", "curl", "openssl", proxy])
@@ -65,4 +65,21 @@ async fn generated_clients_read_write_and_run_transactions() {
     if has_tools("generated client", &tools) {
         run_without_faults("generated").await;
     }
+}
+
+#[tokio::test]
+async fn small_nodes_stay_within_their_memory_at_every_limit() {
+    let tests = [
+        "memory.waits_for_distinct",
+        "memory.watches_of_distinct",
+        "memory.read_nothing",
+        "memory.flood",
+        "memory.idle_connections",
+    ];
+    Cluster::check_http_memory(ClusterOptions::default(), 256, &tests).await;
+}
+
+#[tokio::test]
+async fn node_of_one_gibibyte_watches_the_most_ranges() {
+    Cluster::check_http_memory(ClusterOptions::default(), 1024, &["memory.most_ranges"]).await;
 }
