@@ -6,7 +6,8 @@
 //! Invariants
 //! * Every inner call names the request's user, so stores enforce that user's grants and quotas.
 //! * Of all errors, only `unknown` may have written.
-//! * Bodies, responses, watch buffers and callers that wait hold their share of a budget until they are freed.
+//! * Bodies, responses, watch buffers and waiting callers hold their share of a budget until they are
+//!   freed.
 
 mod body;
 mod browser;

@@ -119,8 +119,7 @@ async fn reread(
     prefix: &[u8],
     at: Option<Version>,
 ) -> Result<(LockList, Summary)> {
-    let read = Box::pin(read(call, prefix, at));
-    call.gateway.waiters_reads.run(read).await?
+    call.in_turn(|| read(call, prefix, at)).await?
 }
 
 /// Reads the list of the locks under `prefix`, as of the version `at` or else the present.

@@ -119,15 +119,15 @@ async fn await_turn(
         // number of them run at once.
         let attempt = async {
             match waiter.is_outside() {
-                true => call.gateway.waiters_reads.run(waiter.attempt()).await,
-                false => Ok(waiter.attempt().await),
+                true => call.in_turn(|| waiter.attempt()).await,
+                false => Ok(Box::pin(waiter.attempt()).await),
             }
         };
         // An attempt can take seconds during an outage, and must not succeed for a caller that has left.
         let result = tokio::select! {
             biased;
             problem = call.slot.interrupted(call.gateway) => Err(Code::Unknown.because(problem.detail)),
-            result = Box::pin(attempt) => result,
+            result = attempt => result,
         };
         match result? {
             Err(LockError::Held { .. }) if !waiter.is_over() => {}

@@ -33,8 +33,7 @@ pub(super) async fn get(call: &Call<'_>) -> Result<Response> {
     let (range, mut is_changed) = (only(&call.key), false);
     let _feed = Box::pin(call.follow(&range)).await?;
     loop {
-        let read = call.gateway.waiters_reads.run(Box::pin(get_now(call)));
-        let found = read.await??;
+        let found = call.in_turn(|| get_now(call)).await??;
         // If the key still has the caller's version, it is unchanged up to this read. That version
         // may be very old, so the wait begins at the read's snapshot instead, and needs no earlier
         // history.
@@ -117,8 +116,7 @@ pub(super) async fn scan(call: &Call<'_>) -> Result<Response> {
     if !call.changed(&range, wait).await? {
         return Ok(wait.unchanged());
     }
-    let read = Box::pin(scan_page(call));
-    call.gateway.waiters_reads.run(read).await?
+    call.in_turn(|| scan_page(call)).await?
 }
 
 async fn scan_page(call: &Call<'_>) -> Result<Response> {

@@ -85,6 +85,13 @@ impl Call<'_> {
         }
     }
 
+    /// Runs a read of a waiting request in its turn. Thousands may be queued, so the read takes no
+    /// memory until then.
+    pub(super) async fn in_turn<F: Future>(&self, read: impl FnOnce() -> F) -> Result<F::Output> {
+        let read = async { Box::pin(read()).await };
+        self.gateway.waiters_reads.run(read).await
+    }
+
     /// Starts the feed of `range`. Call this before reading the range. The feed then covers all
     /// time after that read, so a wait needs no scan for changes from before the feed began.
     ///
