@@ -1,4 +1,4 @@
-//! Reads the body of a request, within limits of size and time.
+//! Reads the body of a request, within limits of size and time, and parses it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,10 +8,12 @@ use bytes::Bytes;
 use futures::StreamExt;
 use http::Version;
 use http::request::Parts;
+use serde::de::DeserializeOwned;
 use tokio::sync::OwnedSemaphorePermit as Permit;
 use tokio::time::{Instant, timeout_at};
 
 use crate::budget::MemoryBudget;
+use crate::json::TOO_MANY_KEYS;
 use crate::problem::{Code, Result};
 
 const BYTES_MAX: usize = 4 << 20;
@@ -71,4 +73,26 @@ fn check_size(bytes: u64) -> Result<()> {
         return Ok(());
     }
     Err(Code::TooLarge.because(format!("the body exceeds {} MiB", BYTES_MAX >> 20)))
+}
+
+/// Parses a request's body. An error names the field.
+pub(crate) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T> {
+    // Otherwise, serde would accept an array of the fields' values.
+    if !body.trim_ascii_start().starts_with(b"{") {
+        return Err(Code::Invalid.because("the body must be a JSON object"));
+    }
+    let mut input = serde_json::Deserializer::from_slice(body);
+    let parsed = serde_path_to_error::deserialize(&mut input).map_err(|error| {
+        let is_long = error.inner().to_string().starts_with(TOO_MANY_KEYS);
+        let code = if is_long {
+            Code::TooLarge
+        } else {
+            Code::Invalid
+        };
+        code.because(error.to_string())
+    })?;
+    input
+        .end()
+        .map_err(|error| Code::Invalid.because(error.to_string()))?;
+    Ok(parsed)
 }

@@ -1,6 +1,6 @@
 //! The clients of each user. Those with the node's own rights never leave this module.
 
-mod clerks;
+pub(crate) mod clerks;
 pub(crate) mod hints;
 
 use std::collections::HashMap;
@@ -12,8 +12,6 @@ use strata_client::{Admin, Keyspace, Options, OwnNode, RawClient, Scheduler, Sec
 
 use crate::Settings;
 use crate::problem::{Code, Result};
-use clerks::Clerks;
-use hints::Hints;
 
 /// Maximum number of users whose clients are cached.
 const USERS_MAX: usize = 256;
@@ -41,8 +39,6 @@ pub(crate) struct Users {
     /// Holds the connections that all users share.
     node: Mutex<Option<Scheduler>>,
     by_name: Mutex<HashMap<Option<String>, Arc<User>>>,
-    pub(crate) clerks: Clerks,
-    pub(crate) hints: Hints,
 }
 
 struct User {
@@ -58,8 +54,6 @@ impl Users {
             security: settings.security.clone(),
             node: Mutex::default(),
             by_name: Mutex::default(),
-            clerks: Clerks::default(),
-            hints: Hints::new(),
         }
     }
 

@@ -10,24 +10,18 @@ use std::sync::Arc;
 use axum::body::Body;
 use bytes::{Buf, Bytes};
 use futures::{Stream, StreamExt, stream};
-use http::header::{CONTENT_LENGTH, CONTENT_TYPE, HeaderValue};
+use http::header::{ALLOW, CONTENT_LENGTH, CONTENT_TYPE, HeaderValue};
 use serde::Serialize;
 use serde_json::ser::{Formatter, Serializer};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::Response;
 use crate::budget::{Buffer, MemoryBudget};
-use crate::problem::Result;
+use crate::packing::{HEX, STRING, growth};
+use crate::problem::{Member, Problem, Result};
 
-/// The markers. JSON text contains neither byte.
-const STRING: u8 = 0;
-const HEX: u8 = 1;
+pub(crate) type Response = http::Response<Body>;
+
 const HEADER_BYTES: usize = 1 + size_of::<u64>();
-/// Escaping can make a value's JSON much larger than the value. A response therefore keeps a value
-/// *packed*, as its plain bytes, until it is sent, if that saves more than this many bytes and more
-/// than a quarter of its size. The text of a transaction is then at most a quarter larger than the
-/// same changes in a watch's buffer.
-const SAVED_BYTES_MIN: usize = 64;
 /// Maximum size of a chunk of plain text. Smaller pieces are joined up to this size, because each chunk
 /// costs a write to the socket. A caller that does not read keeps one chunk in memory, outside any budget.
 const CHUNK_BYTES: usize = 16 << 10;
@@ -92,22 +86,24 @@ impl Document {
     }
 }
 
-/// Returns whether a value should be serialized as bytes, which a document packs.
-pub(crate) fn is_worth_packing(value: &[u8]) -> bool {
-    growth(value).1 > SAVED_BYTES_MIN.max(value.len() / 4)
-}
-
-/// Returns a value's marker, and how many bytes its encoding adds.
-fn growth(value: &[u8]) -> (u8, usize) {
-    if str::from_utf8(value).is_err() {
-        return (HEX, value.len());
+impl Problem {
+    /// Only a problem with stored values needs the budget.
+    pub(crate) fn into_response(self, budget: &Arc<MemoryBudget>) -> Response {
+        let mut output = match self.member {
+            None | Some(Member::Owner(_)) => Document::new(&MemoryBudget::new(usize::MAX)),
+            Some(_) => Document::new(budget),
+        };
+        if let Err(exhausted) = output.push_line(&self.details()) {
+            return exhausted.into_response(budget);
+        }
+        let mut response = output.into_response("application/problem+json");
+        *response.status_mut() = self.status();
+        let headers = response.headers_mut();
+        if let Some(allowed) = self.allowed_methods {
+            headers.insert(ALLOW, HeaderValue::from_static(allowed));
+        }
+        response
     }
-    let escapes = value.iter().map(|byte| match byte {
-        b'"' | b'\\' | b'\x08' | b'\t' | b'\n' | b'\x0c' | b'\r' => 1,
-        0..0x20 => 5,
-        _ => 0,
-    });
-    (STRING, escapes.sum())
 }
 
 /// Packs bytes, and adds up what that saves.

@@ -6,12 +6,11 @@ use std::str::FromStr;
 
 use bytes::Bytes;
 use serde::de::value::MapAccessDeserializer;
-use serde::de::{DeserializeOwned, Error, MapAccess, SeqAccess, Visitor};
+use serde::de::{Error, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::value::RawValue;
 
-use crate::document::is_worth_packing;
-use crate::problem::{Code, Result};
+use crate::packing::is_worth_packing;
 
 /// Maximum number of keys in a page, and in a `get` list.
 pub(crate) const ITEMS_MAX: usize = 1000;
@@ -20,28 +19,6 @@ pub(crate) const KEYS_MAX: usize = 256;
 pub(crate) const TOO_MANY_KEYS: &str = "a request may name at most 256 keys, or 1000 in `get`";
 /// From this number on, a float may be the rounded form of another integer.
 const INEXACT_FLOAT_MIN: f64 = (1_u64 << f64::MANTISSA_DIGITS) as f64;
-
-/// Parses a request's body. An error names the field.
-pub(crate) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T> {
-    // Otherwise, serde would accept an array of the fields' values.
-    if !body.trim_ascii_start().starts_with(b"{") {
-        return Err(Code::Invalid.because("the body must be a JSON object"));
-    }
-    let mut input = serde_json::Deserializer::from_slice(body);
-    let parsed = serde_path_to_error::deserialize(&mut input).map_err(|error| {
-        let is_long = error.inner().to_string().starts_with(TOO_MANY_KEYS);
-        let code = if is_long {
-            Code::TooLarge
-        } else {
-            Code::Invalid
-        };
-        code.because(error.to_string())
-    })?;
-    input
-        .end()
-        .map_err(|error| Code::Invalid.because(error.to_string()))?;
-    Ok(parsed)
-}
 
 /// Encodes a value that is too small to need the budget. Stored data needs a `Document`.
 pub(crate) fn line(value: &impl Serialize) -> Bytes {

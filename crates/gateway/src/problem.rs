@@ -1,16 +1,10 @@
 //! Errors, as problem details (RFC 9457).
 
-use std::sync::Arc;
-
-use http::header::ALLOW;
-use http::{HeaderValue, StatusCode};
+use http::StatusCode;
 use serde::Serialize;
 use strata_client::txn::{LockError, Version};
 use strata_client::{Refusal, TxnError};
 
-use crate::Response;
-use crate::budget::MemoryBudget;
-use crate::document::Document;
 use crate::json::{Data, Text};
 
 /// Maximum number of characters in a detail, which may quote the request.
@@ -106,9 +100,9 @@ pub(crate) struct Problem {
     pub(crate) code: Code,
     pub(crate) detail: String,
     #[serde(flatten)]
-    member: Option<Member>,
+    pub(crate) member: Option<Member>,
     #[serde(skip)]
-    allowed_methods: Option<&'static str>,
+    pub(crate) allowed_methods: Option<&'static str>,
 }
 
 #[derive(Serialize)]
@@ -137,30 +131,12 @@ impl Problem {
             .map_or(self.code.status(), |_| StatusCode::METHOD_NOT_ALLOWED)
     }
 
-    fn details(&self) -> impl Serialize {
+    pub(crate) fn details(&self) -> impl Serialize {
         Details {
             status: self.status().as_u16(),
             title: self.status().canonical_reason(),
             problem: self,
         }
-    }
-
-    /// Only a problem with stored values needs the budget.
-    pub(crate) fn into_response(self, budget: &Arc<MemoryBudget>) -> Response {
-        let mut output = match self.member {
-            None | Some(Member::Owner(_)) => Document::new(&MemoryBudget::new(usize::MAX)),
-            Some(_) => Document::new(budget),
-        };
-        if let Err(exhausted) = output.push_line(&self.details()) {
-            return exhausted.into_response(budget);
-        }
-        let mut response = output.into_response("application/problem+json");
-        *response.status_mut() = self.status();
-        let headers = response.headers_mut();
-        if let Some(allowed) = self.allowed_methods {
-            headers.insert(ALLOW, HeaderValue::from_static(allowed));
-        }
-        response
     }
 }
 

@@ -9,9 +9,7 @@ use tokio::sync::{OwnedSemaphorePermit, watch};
 use crate::Gateway;
 use crate::budget::Reservation;
 use crate::problem::{Code, Problem, Result};
-
-/// Maximum number of requests that wait for a change or a lock.
-pub(crate) const WAITERS_MAX: usize = 4096;
+use crate::state::WAITERS_MAX;
 
 /// The permit by which an HTTP request counts against the node's limit on concurrent requests.
 pub(crate) struct Slot {

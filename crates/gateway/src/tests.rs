@@ -13,6 +13,7 @@ use crate::document::Document;
 use crate::json::{Data, Integer};
 use crate::problem::Problem;
 use crate::query::Query;
+use crate::state::REQUESTS_MAX;
 
 /// The node's address is invalid, so a valid request fails at once with `unavailable`.
 fn gateway(memory_bytes: usize) -> Arc<Gateway> {

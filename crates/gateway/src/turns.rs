@@ -53,6 +53,30 @@ impl Turns {
     }
 }
 
+/// The memory that is reserved while the Rust client lists a history. It covers one response from a
+/// store, the listed commits, and the number of deletions of each commit.
+pub(crate) const HISTORY_BYTES: usize = 4 << 20;
+
+/// Limits the histories in progress.
+///
+/// Each one holds its memory until it ends, which can take many seconds. A few of them would exhaust the
+/// budget, and even a put of one byte would be refused. Together they therefore get half of it, and the
+/// others wait. Those of prefixes are the slow ones, so they leave one turn to those of keys.
+pub(crate) struct HistoryTurns {
+    pub(crate) all: Turns,
+    pub(crate) prefixes: Turns,
+}
+
+impl HistoryTurns {
+    pub(crate) fn within(memory_bytes: usize) -> Self {
+        let count = (memory_bytes / 2 / HISTORY_BYTES).max(1);
+        Self {
+            all: Turns::new(count),
+            prefixes: Turns::new((count - 1).max(1)),
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use tokio::time::{Instant, sleep};

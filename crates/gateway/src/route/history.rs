@@ -18,31 +18,7 @@ use crate::document::Document;
 use crate::json::{Data, Text};
 use crate::problem::Result;
 use crate::query::Query;
-use crate::turns::Turns;
-
-/// The memory that is reserved while the Rust client lists a history. It covers one response from a
-/// store, the listed commits, and the number of deletions of each commit.
-const READ_BYTES: usize = 4 << 20;
-
-/// Limits the histories in progress.
-///
-/// Each one holds its memory until it ends, which can take many seconds. A few of them would exhaust the
-/// budget, and even a put of one byte would be refused. Together they therefore get half of it, and the
-/// others wait. Those of prefixes are the slow ones, so they leave one turn to those of keys.
-pub(crate) struct HistoryTurns {
-    all: Turns,
-    prefixes: Turns,
-}
-
-impl HistoryTurns {
-    pub(crate) fn within(memory_bytes: usize) -> Self {
-        let count = (memory_bytes / 2 / READ_BYTES).max(1);
-        Self {
-            all: Turns::new(count),
-            prefixes: Turns::new((count - 1).max(1)),
-        }
-    }
-}
+use crate::turns::HISTORY_BYTES;
 
 /// One page of a history, newest first.
 #[derive(Serialize)]
@@ -124,7 +100,7 @@ pub(crate) async fn read(call: &Call<'_>, limit: usize) -> Result<History> {
     };
     let _turn = turns.all.take().await?;
     let mut reservation = call.gateway.budget.reservation();
-    reservation.resize(READ_BYTES)?;
+    reservation.resize(HISTORY_BYTES)?;
     let keys = call.query.bytes("prefix").unwrap_or(call.key.clone());
     let read = Box::pin(async {
         match call.key.is_empty() {

@@ -4,13 +4,11 @@
 //! waiting request therefore compares lists, after each commit in the range and at the earliest expiry. Many
 //! requests can wait for one busy prefix, so they share these reads.
 
-use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 use strata_client::Scan;
 use strata_client::txn::moment::Moment;
 use strata_client::txn::{LockList, Time, Version};
@@ -24,28 +22,13 @@ use crate::Response;
 use crate::clients::Scope;
 use crate::document::Document;
 use crate::problem::{Code, Result};
+use crate::summaries::{Latest, Summary};
 
 /// The requests that wait for a change of the locks under one prefix share their reads. If those
 /// locks change constantly, they would be read continuously. After each shared read, the next one
 /// therefore waits for this multiple of the time that the read took.
 const REST_FACTOR: u32 = 3;
 const REST_MAX: Duration = Duration::from_millis(500);
-
-/// For each prefix, the latest read of the locks under it. The requests that wait for those locks
-/// to change share that read.
-pub(crate) type Summaries = Mutex<HashMap<(Scope, Bytes), Weak<Latest>>>;
-type Latest = tokio::sync::Mutex<Option<Summary>>;
-
-/// A summary of the locks under a prefix, by which a waiting request notices that they have
-/// changed, and decides when to read them again.
-#[derive(Clone, Copy)]
-pub(crate) struct Summary {
-    version: Version,
-    /// A hash of the keys, fencing tokens and values of the listed locks.
-    digest: u64,
-    first_expiry: Option<Instant>,
-    next_read: Instant,
-}
 
 pub(super) async fn list(call: &Call<'_>) -> Result<Response> {
     let prefix = call.query.bytes("prefix").unwrap_or_default();

@@ -9,11 +9,11 @@ use tokio::sync::Notify;
 
 use super::page::Page;
 use super::{Call, JSON, Visit, absent, content, no_content, only};
-use crate::Response;
 use crate::clients::hints::Kind;
 use crate::json::{self, Data, Integer};
 use crate::problem::{Code, Member, Result};
 use crate::query::invalid;
+use crate::{Response, body};
 
 pub(super) async fn get(call: &Call<'_>) -> Result<Response> {
     if call.query.flag("with_ttl")? {
@@ -48,11 +48,7 @@ pub(super) async fn hint(call: &Call<'_>, route: &str) -> Option<&'static str> {
         _ => return None,
     };
     let clients = call.clients().await.ok()?;
-    call.gateway
-        .users
-        .hints
-        .find(clients, &call.key, missing)
-        .await
+    call.gateway.hints.find(clients, &call.key, missing).await
 }
 
 pub(super) async fn put(call: &Call<'_>) -> Result<Response> {
@@ -118,7 +114,7 @@ pub(super) async fn update(call: &Call<'_>) -> Result<Response> {
         new,
         add,
         ttl,
-    } = json::parse(&call.body)?;
+    } = body::parse(&call.body)?;
     let Integer(ttl) = ttl.unwrap_or_default();
     if key.0.is_empty() {
         return Err(invalid("key", "at least one byte"));
@@ -131,12 +127,7 @@ pub(super) async fn update(call: &Call<'_>) -> Result<Response> {
         (None, _, None) => Err(invalid("new", "given, unless the request has `add`")),
         (Some(Integer(amount)), None | Some(None), None | Some(None)) => {
             let add = async |clerk: &mut Clerk| clerk.add(&key.0, amount, ttl).await;
-            let sum = call
-                .gateway
-                .users
-                .clerks
-                .run(call.clients().await?, add)
-                .await?;
+            let sum = call.gateway.clerks.run(call.clients().await?, add).await?;
             let mut body = json!({ "sum": sum });
             // JavaScript rounds such numbers.
             if sum.unsigned_abs() > 1 << 53 {

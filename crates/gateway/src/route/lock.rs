@@ -11,10 +11,10 @@ use tokio::time::sleep;
 
 use super::wait::{Wait, deadline};
 use super::{Call, JSON, content, no_content, only};
-use crate::Response;
 use crate::json::{self, Data, Integer, Text};
 use crate::problem::{Code, Result};
 use crate::query::invalid;
+use crate::{Response, body};
 
 /// If a request waits for a lock but cannot watch its key for changes, it checks the lock again
 /// after this long.
@@ -69,7 +69,7 @@ pub(super) async fn holder(call: &Call<'_>) -> Result<Response> {
 }
 
 pub(super) async fn acquire(call: &Call<'_>) -> Result<Response> {
-    let request: Acquire = json::parse(&call.body)?;
+    let request: Acquire = body::parse(&call.body)?;
     let ttl = Duration::from_secs(request.ttl.0);
     let Integer(seconds) = request.wait.unwrap_or_default();
     let wait = (seconds > 0).then(|| deadline(seconds)).transpose()?;

@@ -32,7 +32,6 @@ use crate::problem::{Code, Problem, Result};
 use crate::query::{self, Query};
 use crate::slot::Slot;
 use crate::{Gateway, Response};
-pub(crate) use holders::Summaries;
 
 const JSON: &str = "application/json";
 

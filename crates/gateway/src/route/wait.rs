@@ -98,7 +98,7 @@ impl Call<'_> {
     /// The feed may end once the result is dropped.
     pub(super) async fn follow(&self, range: &Scan) -> Result<Arc<Feed>> {
         let clients = self.clients().await?;
-        self.waiting(self.gateway.watches.follow(&clients, range))
+        self.waiting(self.gateway.feeds.follow(&clients, range))
             .await
     }
 

@@ -10,10 +10,10 @@ use strata_client::txn::{Check, Conditional, Version};
 use strata_client::{Timestamp, TxnClient};
 
 use super::{Call, JSON, content, no_content, parse_etag, read, with_etag};
-use crate::Response;
 use crate::json::{self, Data, ITEMS_MAX, KEYS_MAX, List, TOO_MANY_KEYS, Text, present};
 use crate::problem::{Code, Current, Member, Result};
 use crate::query::invalid;
+use crate::{Response, body};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -131,7 +131,7 @@ pub(super) async fn transaction(call: &Call<'_>) -> Result<Response> {
         check,
         put,
         delete,
-    } = json::parse(&call.body)?;
+    } = body::parse(&call.body)?;
     if let Some(List(keys)) = get {
         if check.is_some() || put.is_some() || delete.is_some() {
             return Err(invalid("get", "the only field of its request"));

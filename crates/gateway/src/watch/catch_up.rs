@@ -12,22 +12,15 @@
 //! again, and scan forever. It therefore continues with cheap rounds, which read the stores'
 //! journals of recent changes, until each member has reached the ring.
 
-use std::collections::HashMap;
-use std::future::ready;
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
 
-use futures::StreamExt;
-use futures::future::join_all;
-use futures::stream::FuturesUnordered;
-use parking_lot::Mutex;
 use strata_client::Timestamp;
 use tokio::sync::{SemaphorePermit, mpsc};
-use tokio::time::sleep;
 
-use super::batch::{Batch, Batches, Role, batch_bytes};
+use super::batch::{Batches, Role, batch_bytes};
 use super::feed::Feed;
+use super::group::{Delivery, Member, deliver, while_wanted};
 use super::ring::Cursor;
 use crate::problem::Result;
 use crate::wait_memory::feed_bytes;
@@ -36,22 +29,6 @@ use crate::wait_memory::feed_bytes;
 /// positions. A watcher that is a second behind should not share one with a watcher that is an hour
 /// behind. Positions are therefore divided into periods of this length, each with its own group.
 const GROUP_PERIOD_MS: i64 = 60_000;
-/// A slow watcher must not delay the others that share its catch-up. One that takes a batch this
-/// much later than the fastest is dropped, and continues in another catch-up.
-const LAG_MAX: Duration = Duration::from_millis(500);
-
-/// The groups of a feed that wait for their turn, by period.
-pub(super) type Groups = Mutex<HashMap<i64, Vec<Member>>>;
-
-/// What a catch-up sends to a watcher: a batch of events, and the number of a batch in the feed's
-/// ring. After these events, the watcher has all earlier batches of the ring, and may continue from
-/// the ring at that number. The number is 0 if the events do not get it that far.
-pub(super) type Delivery = (Arc<Batch>, usize);
-
-pub(super) struct Member {
-    position: u64,
-    deliveries: mpsc::Sender<Result<Delivery>>,
-}
 
 /// Adds a watcher to a group, and returns a channel with the batches after `position`. The channel
 /// closes if the watcher is dropped from the group or the catch-up ends, and the watcher may then
@@ -129,35 +106,6 @@ async fn follow(
     }
 }
 
-/// Runs `work`, unless all members leave first.
-async fn while_wanted<T>(members: &[Member], work: impl Future<Output = T>) -> Option<T> {
-    let departures = Vec::from_iter(members.iter().map(|member| member.deliveries.closed()));
-    tokio::select! {
-        biased;
-        _ = join_all(departures) => None,
-        output = work => Some(output),
-    }
-}
-
-/// Delivers at the pace of the fastest member, and drops those that lag or have left.
-async fn deliver(members: &mut Vec<Member>, delivery: Result<Delivery>) {
-    let sends = FuturesUnordered::new();
-    for member in members.drain(..) {
-        let delivery = delivery.clone();
-        sends.push(async move {
-            member
-                .deliveries
-                .send(delivery)
-                .await
-                .ok()
-                .and(Some(member))
-        });
-    }
-    let mut served = sends.filter_map(ready);
-    members.extend(served.next().await);
-    members.extend(served.take_until(sleep(LAG_MAX)).collect::<Vec<_>>().await);
-}
-
 struct CatchUp<'a> {
     feed: &'a Feed,
     batches: Batches,
@@ -217,35 +165,5 @@ impl<'a> CatchUp<'a> {
         self.sent_bytes += batch.text.len();
         let reached = self.target.take_if(|target| target.position <= batch.to_ts);
         Ok((Arc::new(batch), reached.map_or(0, |target| target.number)))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use tokio::time::{Instant, timeout};
-
-    use super::*;
-
-    #[tokio::test(start_paused = true)]
-    async fn group_waits_for_its_fastest_member_and_drops_a_lagging_one() {
-        let mut members = Vec::new();
-        let [mut fast, slow] = [1, 2].map(|position| {
-            let (deliveries, receiver) = mpsc::channel(1);
-            members.push(Member {
-                position,
-                deliveries,
-            });
-            receiver
-        });
-        deliver(&mut members, Ok(Delivery::default())).await;
-        {
-            let mut second = pin!(deliver(&mut members, Ok(Delivery::default())));
-            assert!(timeout(100 * LAG_MAX, &mut second).await.is_err());
-            fast.try_recv().unwrap().unwrap();
-            let began = Instant::now();
-            second.await;
-            assert_eq!(began.elapsed(), LAG_MAX);
-        }
-        assert_eq!([fast.is_closed(), slow.is_closed()], [false, true]);
     }
 }

@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::batch::{BATCH_BYTES, Batches, Role, Source};
-use super::catch_up::Groups;
+use super::group::Groups;
 use super::ring::Ring;
 use super::share::Share;
 use crate::budget::Reservation;

@@ -24,30 +24,25 @@
 mod batch;
 mod catch_up;
 mod feed;
+mod feeds;
+mod group;
 mod ring;
 mod share;
 mod snapshot;
 mod waiter;
 mod watcher;
 
-use std::collections::HashMap;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use parking_lot::Mutex;
-use strata_client::Scan;
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep_until};
 
 use crate::budget::MemoryBudget;
-use crate::clients::{Clients, Scope};
-use crate::problem::Result;
 use crate::turns::Turns;
-use crate::wait_memory::{WaitMemory, feed_bytes};
-use batch::Source;
+use crate::wait_memory::WaitMemory;
 pub(crate) use feed::Feed;
-use share::Share;
+pub(crate) use feeds::Feeds;
 pub(crate) use watcher::{Start, Watcher};
 
 const WATCHERS_MAX: usize = 4096;
@@ -69,8 +64,6 @@ const BURST_TIME: Duration = Duration::from_millis(100);
 const IDLE_SPACING: Duration = Duration::from_millis(100);
 const IDLE_TIME_MAX: Duration = Duration::from_secs(30);
 
-type FeedKey = (Scope, Bytes, Bytes);
-
 /// What the watchers of a node share.
 pub(crate) struct Watches {
     pub(crate) memory: WaitMemory,
@@ -79,9 +72,6 @@ pub(crate) struct Watches {
     budget: Arc<MemoryBudget>,
     /// The memory of snapshots and catch-ups.
     backlogs: Arc<MemoryBudget>,
-    /// Notified while a snapshot or a catch-up waits for that memory.
-    shortage: Arc<Notify>,
-    shares: Mutex<HashMap<Scope, Weak<Share>>>,
     is_cut_off: Arc<dyn Fn() -> bool + Send + Sync>,
     watchers: Arc<Semaphore>,
     scans: Turns,
@@ -89,7 +79,6 @@ pub(crate) struct Watches {
     /// The queue for rounds that read a change which a store has reported. In `polls`, they would
     /// wait behind the routine rounds of idle feeds.
     woken_rounds: RoundQueue,
-    feeds: Mutex<HashMap<FeedKey, Weak<Feed>>>,
     /// Counts the running feeds: each holds a clone of this `Arc`.
     running: Arc<()>,
 }
@@ -106,14 +95,11 @@ impl Watches {
             buffer_bytes,
             budget: MemoryBudget::new(BUFFER_SHARE * buffer_bytes),
             backlogs: MemoryBudget::new(2 * buffer_bytes),
-            shortage: Arc::default(),
-            shares: Mutex::default(),
             is_cut_off,
             watchers: Arc::new(Semaphore::new(WATCHERS_MAX)),
             scans: Turns::new(SCANS_MAX),
             polls: RoundQueue::new(),
             woken_rounds: RoundQueue::new(),
-            feeds: Mutex::default(),
             running: Arc::default(),
         })
     }
@@ -124,42 +110,6 @@ impl Watches {
 
     pub(crate) fn memory_used(&self) -> usize {
         self.budget.used() + self.backlogs.used() + self.memory.budget.used()
-    }
-
-    /// Returns the running feed of a range, or starts one.
-    fn feed(self: &Arc<Self>, clients: &Clients, range: &Scan) -> Result<Arc<Feed>> {
-        let key = (
-            clients.scope.clone(),
-            range.start.clone(),
-            range.end.clone(),
-        );
-        let mut feeds = self.feeds.lock();
-        if let Some(feed) = feeds.get(&key).and_then(Weak::upgrade)
-            && feed.ring.borrow().failure.is_none()
-        {
-            return Ok(feed);
-        }
-        let memory = self.memory.reserve(feed_bytes(range))?;
-        let source = Source {
-            watches: self.clone(),
-            client: clients.txn.clone(),
-            range: range.clone(),
-        };
-        let feed = Arc::new(Feed::start(source, self.share(&clients.scope), memory));
-        feeds.retain(|_, feed| feed.strong_count() > 0);
-        feeds.insert(key, Arc::downgrade(&feed));
-        Ok(feed)
-    }
-
-    fn share(&self, scope: &Scope) -> Arc<Share> {
-        let mut shares = self.shares.lock();
-        if let Some(share) = shares.get(scope).and_then(Weak::upgrade) {
-            return share;
-        }
-        let share = Arc::new(Share::new(&self.backlogs, self.shortage.clone()));
-        shares.retain(|_, share| share.strong_count() > 0);
-        shares.insert(scope.clone(), Arc::downgrade(&share));
-        share
     }
 
     fn feed_count(&self) -> usize {

@@ -21,7 +21,7 @@ use strata_client::txn::Version;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::feed::Feed;
-use super::{Watches, catch_up};
+use super::{Feeds, catch_up};
 use crate::clients::Clients;
 use crate::problem::{Code, Result};
 
@@ -36,13 +36,9 @@ const LINGERING_MAX: usize = 4096;
 /// even if it waits for a frozen follower.
 const REST_TIME: Duration = Duration::from_secs(2);
 
-impl Watches {
+impl Feeds {
     /// Returns the feed of a range, once it has begun.
-    pub(crate) async fn follow(
-        self: &Arc<Self>,
-        clients: &Clients,
-        range: &Scan,
-    ) -> Result<Arc<Feed>> {
+    pub(crate) async fn follow(&self, clients: &Clients, range: &Scan) -> Result<Arc<Feed>> {
         let feed = self.feed(clients, range)?;
         feed.begun().await?;
         feed.linger();

@@ -74,7 +74,7 @@ impl Watcher {
                 ))
             })?;
         let memory = gateway.watches.memory.reserve(caller_bytes)?;
-        let feed = gateway.watches.feed(clients, range)?;
+        let feed = gateway.feeds.feed(clients, range)?;
         let since = match start {
             Start::Since(version) => Some(version.timestamp().version()),
             Start::Now | Start::Snapshot => None,
