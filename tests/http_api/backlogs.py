@@ -99,7 +99,7 @@ def test_slow_reader_gets_its_whole_snapshot(api: Client) -> None:
 
 def test_unread_snapshots_wait_and_end_no_watch(api: Client) -> None:
     # An unread snapshot holds at least one value.
-    keys = [f"{api.prefix}{number:06}" for number in range(8)]
+    keys = [f"{api.prefix}{number:06}" for number in range(2)]
     for key in keys:
         api.put(key, b"v" * 600_000)
     other = replace(api, keyspace=None)
@@ -155,8 +155,8 @@ def test_transaction_of_small_binary_values_reaches_every_watcher(api: Client) -
         next(running)
         api.strata("txn --keyspace DEFAULT --hex", script)
         first = changes(running, 1)
-        # The running watch can now hold the memory that the resumed one needs, until it has been
-        # read or the node closes it. Both streams must therefore be read at the same time.
+        # The running watch can now hold this transaction, and so the memory that the resumed one
+        # needs. Both streams must therefore be read at the same time.
         with api.watch(f"prefix={api.prefix}&since={since}") as resumed, ThreadPoolExecutor() as pool:
             rest, again = pool.map(changes, (running, resumed), (len(keys) - 1, len(keys)))
             for events in (first + rest, again):

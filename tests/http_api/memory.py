@@ -5,13 +5,15 @@ import socket
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
+from functools import partial
 from http.client import HTTPConnection
 
+from backlogs import has_unread_events
 from support import MIB, Client, equal, eventually, receive
 from waits import response, sent
 from watch_limits import WAITERS_MAX, watchers
 
-# So many callers arrive together. A request needs one of 1,024 slots until it waits.
+# So many callers arrive together. Each needs one of 1,024 slots at first.
 BURST = 256
 
 
@@ -25,13 +27,18 @@ def is_refused(connection: HTTPConnection) -> bool:
     return has_response(connection) and connection.sock.recv(12, socket.MSG_PEEK).endswith(b"503")
 
 
+def have_left_their_slots(api: Client, callers: list[HTTPConnection], are_watches: bool) -> bool:
+    """A watch leaves its slot with its response. A request leaves it once it is counted as waiting."""
+    silent = sum(not has_response(it) for it in callers)
+    return silent <= (0 if are_watches else watchers(api))
+
+
 def fill(stack: ExitStack, api: Client, target: Callable[[int], str]) -> list[HTTPConnection]:
     """Adds callers until one is refused for lack of memory, and returns the others."""
     callers: list[HTTPConnection] = []
     for first in range(0, WAITERS_MAX, BURST):
         callers += [stack.enter_context(sent(api, target(first + n))) for n in range(BURST)]
-        # Every caller is either counted, or has its response.
-        eventually(lambda: watchers(api) >= sum(not has_response(it) for it in callers))
+        eventually(partial(have_left_their_slots, api, callers, target(0).startswith("watch")))
         refused = [it for it in callers if is_refused(it)]
         callers = [it for it in callers if it not in refused]
         if any("server.memory-limit" in response(it).body["detail"] for it in refused):
@@ -69,10 +76,10 @@ def test_thousands_wait_for_one_key(api: Client) -> None:
 def test_watchers_that_read_nothing(api: Client) -> None:
     with ExitStack() as stack:
         callers = fill(stack, api, lambda _: f"watch?key={api.prefix}")
-        # These exceed the buffers of a socket.
-        for _ in range(8):
-            api.put(api.prefix, b"\xff" * 50_000)
-        eventually(lambda: len(callers[-1].sock.recv(4096, socket.MSG_PEEK)) == 4096)
+        # In hexadecimal, this exceeds the buffers of a socket.
+        api.put(api.prefix, b"\xff" * 200_000)
+        for caller in callers:
+            eventually(partial(has_unread_events, caller))
 
 
 def test_most_ranges_fit_on_a_node_of_one_gibibyte(api: Client) -> None:
