@@ -5,14 +5,14 @@
 //! writes to its key therefore wait for its response. They reset the stream only if that response
 //! is overdue, which takes a failure of the store or the network.
 
-use crate::attempt::{Call, GRACE};
 use crate::budget::RetryBudget;
+use crate::call::{Call, GRACE};
 use crate::streams::{Pending, Response, Streams};
-use crate::txn::encode_key;
 use bytes::Bytes;
 use futures::future::{FutureExt, Shared};
 use parking_lot::Mutex;
 use std::sync::Arc;
+use strata_keys::memcomparable;
 use strata_proto::kvrpcpb::ApiVersion;
 use tokio::time::Instant;
 
@@ -52,7 +52,7 @@ impl Drop for Guard<'_> {
             return;
         };
         let position = match self.call.context.api_version() {
-            ApiVersion::V2 => encode_key(self.key),
+            ApiVersion::V2 => memcomparable::encode(self.key).into(),
             _ => self.key.clone(),
         };
         self.writes.0.lock().push(Write {

@@ -11,7 +11,8 @@ mod verify;
 mod zones;
 
 use crate::channels;
-use crate::scheduler::{denial, first_line, is_final, timed};
+use crate::error::first_line;
+use crate::rpc::{self, denial, is_final, timed};
 use crate::timestamps::leader_address;
 use crate::{Connection, Error, RegionInfo, Result, Scheduler};
 use bytes::Bytes;
@@ -26,7 +27,7 @@ use tonic::{Request, Response};
 type Client = StrataClient<Connection>;
 
 fn client_on(connection: Connection) -> Client {
-    StrataClient::new(connection).max_decoding_message_size(channels::MESSAGE_BYTES_MAX)
+    StrataClient::new(connection).max_decoding_message_size(rpc::MESSAGE_BYTES_MAX)
 }
 
 /// The region that holds the scheduler's state. Region lookups never return it.
@@ -118,7 +119,7 @@ impl Admin {
                         Ok(Err(status)) if is_refusal(&status) => {
                             return Err(Error::refused(status.message()));
                         }
-                        Ok(Err(status)) => budget.note(channels::describe(&status)),
+                        Ok(Err(status)) => budget.note(rpc::describe(&status)),
                     }
                 }
             }
@@ -310,7 +311,7 @@ impl Admin {
             .ok_or_else(|| failed(format!("region {} has no leader", region.region.id)))?;
         let address = channels::normalize(&self.scheduler.store(leader.store_id).await?.address)?;
         let mut store = TikvClient::new(self.scheduler.channels().to(&address)?)
-            .max_decoding_message_size(channels::MESSAGE_BYTES_MAX);
+            .max_decoding_message_size(rpc::MESSAGE_BYTES_MAX);
         let request = kvrpcpb::MvccGetByKeyRequest {
             context: Some(kvrpcpb::Context {
                 region_id: region.region.id,
@@ -333,10 +334,7 @@ impl Admin {
             Ok(Ok(responses)) => responses,
             Ok(Err(status)) => {
                 denial(&status).map_or(Ok(()), Err)?;
-                return Err(failed(format!(
-                    "{address}: {}",
-                    channels::describe(&status)
-                )));
+                return Err(failed(format!("{address}: {}", rpc::describe(&status))));
             }
             Err(_) => return Err(failed(format!("{address}: no response within {time:?}"))),
         };
@@ -406,7 +404,7 @@ impl Admin {
         };
         let failed = |status: tonic::Status| match status.code() {
             tonic::Code::InvalidArgument => Error::refused(status.message()),
-            _ => denial(&status).unwrap_or_else(|| exhausted(&channels::describe(&status))),
+            _ => denial(&status).unwrap_or_else(|| exhausted(&rpc::describe(&status))),
         };
         let silent = |_| exhausted("no response");
         let time = self.scheduler.options().operation_timeout;
@@ -520,7 +518,7 @@ impl Admin {
                             return Ok(Err(error));
                         }
                         *was_lost |= is_lost(&status);
-                        budget.note(format!("{address}: {}", channels::describe(&status)));
+                        budget.note(format!("{address}: {}", rpc::describe(&status)));
                     }
                     None => {
                         *was_lost = true;
@@ -567,7 +565,7 @@ fn refusal(status: &tonic::Status) -> Option<Error> {
 fn is_lost(status: &tonic::Status) -> bool {
     use tonic::Code::{Cancelled, DeadlineExceeded, Unavailable, Unknown};
     [Cancelled, DeadlineExceeded, Unavailable, Unknown].contains(&status.code())
-        && !channels::was_never_sent(status)
+        && !rpc::was_never_sent(status)
 }
 
 /// Returns whether the node refused the call, so that retrying is pointless. `FailedPrecondition`

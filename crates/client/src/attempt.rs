@@ -15,23 +15,19 @@
 use crate::abandoned::AbandonedWrites;
 use crate::budget::RetryBudget;
 use crate::cache::{Cache, Route, contains};
-use crate::environment::{Environment, http_client};
-use crate::raw_stream::CallsInFlight;
+use crate::call::{Call, GRACE};
+use crate::environment::http_client;
 use crate::reaction::{self, Reaction};
-use crate::scheduler::is_final;
+use crate::rpc::{self, is_final};
 use crate::stamps::Stamps;
 use crate::streams::Streams;
-use crate::{Connection, Error, Result, Scheduler, channels};
+use crate::{Error, Result, Scheduler, channels};
 use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use strata_proto::tikvpb::tikv_client::TikvClient;
 use strata_proto::{HTTP_SOURCE, errorpb, kvrpcpb, metapb, stratapb};
-
-/// How long the client waits beyond a request's `grpc-timeout`, so that the store's own timeout
-/// error can arrive.
-pub(crate) const GRACE: Duration = Duration::from_millis(250);
 
 /// Number of leader hints that an operation follows without backing off. The limit prevents a busy
 /// loop between two nodes that each name the other as leader.
@@ -109,27 +105,12 @@ pub(crate) struct Core {
     pub(crate) streams: Streams,
     stamps: Stamps,
     pub(crate) abandoned: AbandonedWrites,
-    pub(crate) raw_calls: CallsInFlight,
+    /// Counts the single-key calls in flight, each of which holds a clone.
+    pub(crate) raw_calls: Arc<()>,
     /// The average row size of the last scan, which determines the size of the next scan's first
     /// page. Index 0 is for scans with values, and index 1 for keys-only scans. Each element holds
     /// the size in bytes plus one, so that zero means "no scan yet".
     row_bytes: [AtomicUsize; 2],
-}
-
-/// The destination, context and timeout of one request.
-pub(crate) struct Call {
-    /// Makes the calls that the simulator supports.
-    pub(crate) environment: Environment,
-    /// The store's address, as `HOST:PORT`.
-    pub(crate) address: Arc<str>,
-    /// Client for the store's TiKV service.
-    pub(crate) client: TikvClient<Connection>,
-    /// The underlying connection, for StrataKV's own services.
-    pub(crate) connection: Connection,
-    /// The request's context, which identifies the region, its epoch and the peer.
-    pub(crate) context: kvrpcpb::Context,
-    /// Timeout to send with the request.
-    pub(crate) time: Duration,
 }
 
 /// Why an attempt failed.
@@ -153,7 +134,7 @@ impl Failed {
     fn is_lost(&self) -> bool {
         match self {
             Failed::Region(error) => error.undetermined_result.is_some(),
-            Failed::Status(status) => !channels::was_never_sent(status),
+            Failed::Status(status) => !rpc::was_never_sent(status),
             Failed::Timeout(_) | Failed::SlowTransfer => true,
         }
     }
@@ -162,7 +143,7 @@ impl Failed {
     fn is_silence(&self) -> bool {
         match self {
             Failed::Region(_) | Failed::SlowTransfer => false,
-            Failed::Status(status) => channels::was_never_sent(status),
+            Failed::Status(status) => rpc::was_never_sent(status),
             Failed::Timeout(time) => *time >= SILENCE_MIN,
         }
     }
@@ -176,7 +157,7 @@ impl Core {
             scheduler,
             stamps: Stamps::default(),
             abandoned: AbandonedWrites::default(),
-            raw_calls: CallsInFlight::default(),
+            raw_calls: Arc::default(),
             row_bytes: Default::default(),
         }
     }
@@ -270,8 +251,8 @@ impl Core {
         let connection = self.scheduler.channels().to(&address);
         let connection = connection.map_err(|error| budget.final_error(error))?;
         let client = TikvClient::new(connection.clone())
-            .max_decoding_message_size(channels::MESSAGE_BYTES_MAX)
-            .max_encoding_message_size(channels::MESSAGE_BYTES_MAX);
+            .max_decoding_message_size(rpc::MESSAGE_BYTES_MAX)
+            .max_encoding_message_size(rpc::MESSAGE_BYTES_MAX);
         let environment = self.scheduler.environment();
         let stamp = (kind == Kind::StampedWrite).then(|| self.stamps.next(route.region.id));
         let call = Call {
@@ -354,7 +335,7 @@ impl Core {
                     .await
             }
             Failed::Status(status) => {
-                let reason = explain(channels::describe(&status));
+                let reason = explain(rpc::describe(&status));
                 self.on_status(route, kind, budget, reason, &status).await
             }
             Failed::SlowTransfer => {
@@ -449,9 +430,9 @@ impl Core {
         reason: String,
         status: &tonic::Status,
     ) -> Result<()> {
-        if channels::was_never_sent(status) {
+        if rpc::was_never_sent(status) {
             self.cache.forget_address(route.leader.store_id);
-            if channels::is_other_cluster(status) {
+            if rpc::is_other_cluster(status) {
                 return Err(budget.final_error(Error::Refused { message: reason }));
             }
             budget.note(reason);
@@ -459,12 +440,12 @@ impl Core {
             return Ok(());
         }
         if kind == Kind::Read && status.code() == tonic::Code::OutOfRange {
-            let limit = channels::MESSAGE_BYTES_MAX as u64;
+            let limit = rpc::MESSAGE_BYTES_MAX as u64;
             return Err(Error::AnswerTooLarge { limit });
         }
         if is_final(status) {
             return Err(budget.final_error(Error::Refused {
-                message: channels::describe(status),
+                message: rpc::describe(status),
             }));
         }
         self.cache.on_failure(route);

@@ -1,16 +1,16 @@
 //! Calls for backup, restore and import: dumping and loading raw pairs with their expiry times,
 //! holding service safe points, and scattering regions.
 
-use crate::attempt::{Call, Kind, StoreResponse};
-use crate::channels::MESSAGE_BYTES_MAX;
+use crate::attempt::{Kind, StoreResponse};
+use crate::call::Call;
 use crate::raw::SendPart;
 use crate::raw_keys::RawKeys;
-use crate::scheduler::timed;
-use crate::txn::encode_key;
+use crate::rpc::{MESSAGE_BYTES_MAX, timed};
 use crate::{Connection, Error, RawClient, Result, Scheduler, Timestamp};
 use bytes::Bytes;
 use std::sync::Arc;
 use std::time::Duration;
+use strata_keys::memcomparable;
 use strata_proto::stratapb::bulk_client::BulkClient;
 use strata_proto::stratapb::{
     DumpPage, DumpRequest, LoadCommand, LoadRequest, LoadResponse, RawSpace, StoredPair,
@@ -154,7 +154,7 @@ impl RawClient {
     ) -> Result<()> {
         let routed = pairs.into_iter().map(|pair| match space {
             RawSpace::RawV1 => (pair.key.clone(), pair),
-            RawSpace::RawV2 => (encode_key(&pair.key), pair),
+            RawSpace::RawV2 => (memcomparable::encode(&pair.key).into(), pair),
         });
         let size: fn(&Routed) -> (&Bytes, usize) =
             |(key, pair)| (key, pair.key.len() + pair.value.len());

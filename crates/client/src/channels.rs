@@ -3,7 +3,6 @@
 //! A [`Connection`] connects on its first call and reconnects after a failure, so a cached
 //! connection never needs to be replaced. Multiple connections to one address are used round-robin.
 
-use crate::scheduler::first_line;
 use crate::{Connection, Error, Options, OwnNode, Result};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -11,12 +10,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 use strata_net::Security;
-use strata_proto::refusal::{OTHER_CLUSTER, OTHER_CLUSTER_HERE};
 use tonic::codegen::http::{HeaderValue, Uri};
 
-/// Maximum size of a gRPC message, which may hold a whole batch. The stores' own limits are much
-/// lower.
-pub(crate) const MESSAGE_BYTES_MAX: usize = 256 << 20;
 /// Maximum number of connections to one address that carry *held calls*: requests that the node
 /// keeps open until something changes, such as those of a watch.
 const HELD_CONNECTIONS_MAX: usize = 16;
@@ -181,64 +176,10 @@ pub fn normalize(endpoint: &str) -> Result<String> {
     }
 }
 
-/// Returns whether a call failed while connecting, so that the node never processed the request.
-pub(crate) fn was_never_sent(status: &tonic::Status) -> bool {
-    is_caused_by::<tonic::ConnectError>(status)
-}
-
-/// Returns whether HTTP/2 reset the stream or closed the connection. In that case the status code
-/// does not come from the service, and the call may have been executed.
-pub(crate) fn is_http2_error(status: &tonic::Status) -> bool {
-    is_caused_by::<h2::Error>(status)
-}
-
-fn is_caused_by<E: std::error::Error + 'static>(status: &tonic::Status) -> bool {
-    let mut cause = std::error::Error::source(status);
-    while let Some(error) = cause {
-        if error.is::<E>() {
-            return true;
-        }
-        cause = error.source();
-    }
-    false
-}
-
-/// Returns whether a call failed because the node belongs to another cluster.
-pub(crate) fn is_other_cluster(status: &tonic::Status) -> bool {
-    OTHER_CLUSTER.matches(status.message())
-}
-
-/// Formats a status as one line for the user.
-pub(crate) fn describe(status: &tonic::Status) -> String {
-    let cause = cause_of(status);
-    match is_other_cluster(status) {
-        true => format!("{OTHER_CLUSTER_HERE} ({cause})"),
-        false => cause,
-    }
-}
-
-/// Returns the message of a status and its root cause, as one line.
-pub(crate) fn cause_of(status: &tonic::Status) -> String {
-    let mut text = first_line(status.message());
-    if text.is_empty() {
-        text = format!("{:?}", status.code());
-    }
-    if status.code() == tonic::Code::Unknown || status.code() == tonic::Code::Unavailable {
-        let mut cause = std::error::Error::source(status);
-        while let Some(error) = cause {
-            let cause_text = error.to_string();
-            if error.source().is_none() && !text.contains(&cause_text) {
-                text = format!("{text}: {cause_text}");
-            }
-            cause = error.source();
-        }
-    }
-    text
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::rpc::was_never_sent;
 
     #[test]
     fn endpoints_are_validated_and_normalized() {

@@ -23,6 +23,7 @@
 
 mod body;
 mod identity;
+mod outgoing;
 mod own_node;
 mod progress;
 
@@ -32,8 +33,9 @@ pub use own_node::OwnNode;
 use bytes::Bytes;
 use h2::client::{ResponseFuture, SendRequest};
 use h2::{Ping, PingPong, Reason, SendStream};
+use outgoing::Outgoing;
 use parking_lot::Mutex;
-use progress::{LARGE_BYTES, Progress};
+use progress::Progress;
 use std::future::{Future, poll_fn};
 use std::io;
 use std::pin::{Pin, pin};
@@ -42,13 +44,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use strata_net::{BufferedSocket, Security, dial, unpinned};
-use tokio::sync::{oneshot, watch};
+use tokio::sync::watch;
 use tonic::ConnectError;
 use tonic::body::Body;
 use tonic::codegen::http::header::USER_AGENT;
 use tonic::codegen::http::uri::{Authority, InvalidUri, Scheme, Uri};
 use tonic::codegen::http::{HeaderValue, Request, Response, request};
-use tonic::codegen::{Body as HttpBody, Service, StdError};
+use tonic::codegen::{Service, StdError};
 
 /// Flow-control window of one stream, in bytes.
 const STREAM_WINDOW: u32 = 4 << 20;
@@ -477,134 +479,6 @@ async fn keepalive_timeout(mut pings: PingPong, progress: &Progress) {
 
 fn never_sent(error: h2::Error) -> ConnectError {
     ConnectError(Box::new(error))
-}
-
-/// The body of a request that is being sent.
-struct Outgoing {
-    /// The chunks that are ready, in order.
-    chunks: [Option<Bytes>; 2],
-    /// The rest of the body, or `None` if the body has ended.
-    rest: Option<Body>,
-}
-
-impl Outgoing {
-    /// Takes the chunks that are available without waiting. For a unary call, that is the whole
-    /// body.
-    async fn begin(body: Body) -> Result<Self, StdError> {
-        let mut outgoing = Self {
-            chunks: [None, None],
-            rest: Some(body),
-        };
-        for index in 0..outgoing.chunks.len() {
-            let Some(body) = &mut outgoing.rest else {
-                break;
-            };
-            match poll_fn(|context| Poll::Ready(poll_chunk(body, context))).await {
-                Poll::Ready(Some(chunk)) => outgoing.chunks[index] = Some(chunk?),
-                Poll::Ready(None) => outgoing.rest = None,
-                Poll::Pending => break,
-            }
-        }
-        Ok(outgoing)
-    }
-
-    fn is_large(&self) -> bool {
-        self.chunks
-            .iter()
-            .flatten()
-            .any(|chunk| chunk.len() >= LARGE_BYTES)
-    }
-
-    fn is_empty(&self) -> bool {
-        self.chunks[0].is_none() && self.rest.is_none()
-    }
-
-    /// Sends the chunks that are ready. If they are the whole body, ends the stream. If they are
-    /// not, spawns a task that sends the rest of the body. Dropping the returned sender cancels
-    /// that task.
-    fn send(self, mut stream: SendStream<Bytes>) -> Result<Option<oneshot::Sender<()>>, h2::Error> {
-        let Self { chunks, rest } = self;
-        let mut chunks = chunks.into_iter().flatten().peekable();
-        while let Some(chunk) = chunks.next() {
-            let ends = rest.is_none() && chunks.peek().is_none();
-            stream.send_data(chunk, ends)?;
-        }
-        Ok(rest.map(|mut rest| {
-            let (cancel, cancelled) = oneshot::channel();
-            tokio::spawn(async move {
-                tokio::select! {
-                    biased;
-                    _ = cancelled => stream.send_reset(Reason::CANCEL),
-                    () = send_rest(&mut stream, &mut rest) => {}
-                }
-                // `Streams::wait_for_reset` relies on the body being dropped after the reset.
-                drop(rest);
-            });
-            cancel
-        }))
-    }
-}
-
-/// Polls for the next data chunk of a body. Other frames are skipped, because requests have no
-/// trailers.
-fn poll_chunk(
-    body: &mut Body,
-    context: &mut Context<'_>,
-) -> Poll<Option<Result<Bytes, tonic::Status>>> {
-    loop {
-        match ready!(Pin::new(&mut *body).poll_frame(context)) {
-            Some(Ok(frame)) => {
-                if let Ok(chunk) = frame.into_data() {
-                    return Poll::Ready(Some(Ok(chunk)));
-                }
-            }
-            Some(Err(status)) => return Poll::Ready(Some(Err(status))),
-            None => return Poll::Ready(None),
-        }
-    }
-}
-
-/// Sends a body chunk by chunk, as flow control allows, until either side ends the stream.
-async fn send_rest(stream: &mut SendStream<Bytes>, body: &mut Body) {
-    loop {
-        let next = poll_fn(|context| match stream.poll_reset(context) {
-            Poll::Ready(_) => Poll::Ready(None),
-            Poll::Pending => poll_chunk(body, context).map(Some),
-        });
-        let sent = match next.await {
-            // The node has reset the stream, or the connection failed.
-            None => return,
-            Some(Some(Ok(chunk))) => send_chunk(stream, chunk).await,
-            Some(Some(Err(_))) => {
-                stream.send_reset(Reason::CANCEL);
-                return;
-            }
-            Some(None) => {
-                // Ignore a failure here: whoever reads the response gets the error.
-                let _ = stream.send_data(Bytes::new(), true);
-                return;
-            }
-        };
-        if sent.is_err() {
-            return;
-        }
-    }
-}
-
-async fn send_chunk(stream: &mut SendStream<Bytes>, mut chunk: Bytes) -> Result<(), h2::Error> {
-    while !chunk.is_empty() {
-        stream.reserve_capacity(chunk.len());
-        match poll_fn(|context| stream.poll_capacity(context)).await {
-            Some(capacity) => {
-                let part = chunk.split_to(capacity?.min(chunk.len()));
-                if !part.is_empty() {
-                    stream.send_data(part, false)?;
-                }
-            }
-            None => return Err(Reason::CANCEL.into()),
-        }
-    }
-    Ok(())
 }
 
 #[cfg(test)]

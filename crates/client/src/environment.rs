@@ -4,11 +4,8 @@
 //! Only the calls in [`Request`] and the `BatchCommands` stream can be simulated. They pass
 //! as messages, without being encoded.
 
-use crate::channels::MESSAGE_BYTES_MAX;
-use crate::scheduler::timed;
-use crate::txn::backend::{self, Backend};
-use crate::txn::grpc::Grpc;
-use crate::{Connection, Keyspace, Options, RawClient, Result, Scheduler};
+use crate::Connection;
+use crate::rpc::{MESSAGE_BYTES_MAX, timed};
 use futures::future::{BoxFuture, Either, select};
 use futures::stream::BoxStream;
 use std::net::SocketAddr;
@@ -20,7 +17,9 @@ use strata_proto::stratapb::clerk_client::ClerkClient;
 use strata_proto::stratapb::feed_client::FeedClient;
 use strata_proto::stratapb::strata_client::StrataClient;
 use strata_proto::tikvpb::tikv_client::TikvClient;
-use strata_proto::tikvpb::{BatchCommandsRequest, BatchCommandsResponse};
+use strata_proto::tikvpb::{
+    BatchCommandsRequest, BatchCommandsResponse, batch_commands_request, batch_commands_response,
+};
 use strata_proto::{kvrpcpb, pdpb, stratapb};
 use tokio::runtime::Handle;
 use tokio::time::Instant;
@@ -83,38 +82,6 @@ impl Lost {
     }
 }
 
-/// Connects to a simulated cluster.
-///
-/// # Errors
-/// Same as [`RawClient::connect`].
-pub async fn connect(
-    simulator: Arc<dyn Simulator>,
-    endpoints: &[String],
-    options: Options,
-) -> Result<RawClient> {
-    let scheduler = Scheduler::new_in(Environment::simulated(simulator), endpoints, options, None)?;
-    scheduler.members().await?;
-    Ok(RawClient::new(scheduler))
-}
-
-/// Returns the production backend of transactions for a simulated cluster, without calling a node.
-///
-/// # Errors
-/// The list of endpoints is empty or invalid.
-pub fn txn_backend(
-    simulator: Arc<dyn Simulator>,
-    endpoints: &[String],
-    options: Options,
-) -> Result<Box<dyn Backend>> {
-    let scheduler = Scheduler::new_in(Environment::simulated(simulator), endpoints, options, None)?;
-    Ok(Box::new(Grpc::start(scheduler)))
-}
-
-/// Returns the keyspace with this ID, without looking it up.
-pub fn keyspace(id: u32) -> Option<Keyspace> {
-    Keyspace::with_id(id)
-}
-
 /// What a client runs on. The default is tokio and gRPC, which costs one branch per use.
 #[derive(Clone, Default)]
 pub(crate) struct Environment(Option<Arc<Simulated>>);
@@ -132,7 +99,7 @@ impl Simulated {
 }
 
 impl Environment {
-    fn simulated(simulator: Arc<dyn Simulator>) -> Self {
+    pub(crate) fn simulated(simulator: Arc<dyn Simulator>) -> Self {
         let origin = Instant::now();
         Self(Some(Arc::new(Simulated { simulator, origin })))
     }
@@ -211,7 +178,7 @@ macro_rules! define_calls {
         pub enum Request {
             $($variant($package::$request),)*
             /// A transactional command that is not sent on a stream.
-            Command(backend::Request),
+            Command(batch_commands_request::request::Cmd),
             /// One request of a timestamp stream, for this many timestamps.
             Timestamps(u32),
         }
@@ -221,7 +188,7 @@ macro_rules! define_calls {
         #[allow(missing_docs, clippy::large_enum_variant)]
         pub enum Response {
             $($variant($package::$response),)*
-            Command(backend::Response),
+            Command(batch_commands_response::response::Cmd),
             Timestamps(pdpb::TsoResponse),
         }
 

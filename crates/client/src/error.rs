@@ -4,6 +4,9 @@
 
 use std::time::Duration;
 
+/// Maximum length of a server's message in an error, in characters.
+const LINE_CHARS_MAX: usize = 500;
+
 /// The result of a raw, scheduler or administrative call.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
@@ -84,7 +87,7 @@ impl Error {
     /// Returns a refusal with the first line of a node's message.
     pub(crate) fn refused(message: &str) -> Self {
         Error::Refused {
-            message: crate::scheduler::first_line(message),
+            message: first_line(message),
         }
     }
 
@@ -92,4 +95,20 @@ impl Error {
     pub fn is_retryable(&self) -> bool {
         matches!(self, Error::Exhausted { .. })
     }
+}
+
+/// Returns the first line of a server's message, truncated to a maximum length. Control characters
+/// are replaced, so that a terminal does not interpret them.
+pub(crate) fn first_line(text: &str) -> String {
+    let line = text.lines().next().unwrap_or_default();
+    line.chars()
+        .take(LINE_CHARS_MAX)
+        .map(|char| {
+            if char.is_control() {
+                char::REPLACEMENT_CHARACTER
+            } else {
+                char
+            }
+        })
+        .collect()
 }

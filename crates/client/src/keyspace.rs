@@ -1,6 +1,7 @@
 //! Named keyspaces of API v2, and the prefixes of their keys.
 
-use crate::scheduler::{PdResponse, timed};
+use crate::rpc::timed;
+use crate::scheduler::PdResponse;
 use crate::{Connection, Error, Result, Scheduler};
 use bytes::Bytes;
 use strata_keys::Mode;

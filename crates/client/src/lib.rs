@@ -102,6 +102,7 @@ mod attempt;
 mod budget;
 mod bulk;
 mod cache;
+mod call;
 mod channels;
 pub mod clerk;
 mod connection;
@@ -120,7 +121,10 @@ mod reaction;
 mod refusal;
 mod replicas;
 mod routing;
+mod rpc;
 mod scheduler;
+#[doc(hidden)]
+pub mod simulation;
 mod stamps;
 mod streams;
 mod timestamps;

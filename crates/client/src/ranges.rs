@@ -9,9 +9,10 @@
 //! the response size limit of the store or the client, it is requested again with at most half as
 //! many rows. If its transfer outlasts the operation timeout, the scan continues with a single row.
 
-use crate::attempt::{Call, Kind};
+use crate::attempt::Kind;
 use crate::budget::RetryBudget;
-use crate::scheduler::timed;
+use crate::call::Call;
+use crate::rpc::timed;
 use crate::{Error, RawClient, Result, Route};
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};

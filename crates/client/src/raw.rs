@@ -4,11 +4,12 @@
 //! region and size, and the parts are sent in parallel. Before a part is retried, its keys are
 //! regrouped by region, because the region may have split in the meantime.
 
-use crate::attempt::{Call, Core, Kind, StoreResponse};
+use crate::attempt::{Core, Kind, StoreResponse};
 use crate::budget::RetryBudget;
+use crate::call::Call;
 use crate::environment::Calling;
 use crate::raw_keys::RawKeys;
-use crate::scheduler::timed;
+use crate::rpc::timed;
 use crate::{Admin, Error, Keyspace, Options, Result, Scheduler};
 use bytes::Bytes;
 use futures::FutureExt;

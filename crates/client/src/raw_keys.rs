@@ -4,11 +4,11 @@
 //! receive and return. The memcomparable encoding of that key is its *position*, which is compared
 //! with region boundaries. In API v1, all three are equal.
 
-use crate::attempt::Call;
-use crate::txn::{decode_key, encode_key};
+use crate::call::Call;
 use crate::{Error, Keyspace, Result};
 use bytes::Bytes;
 use std::borrow::Cow;
+use strata_keys::memcomparable::{decode_exact, encode};
 use strata_keys::{Mode, PREFIX_BYTES, is_before};
 use strata_proto::stratapb::RawSpace;
 use strata_proto::{kvrpcpb, metapb};
@@ -72,16 +72,14 @@ impl RawKeys {
     pub(crate) fn position(self, user_key: &[u8]) -> Cow<'_, [u8]> {
         match self {
             Self::V1 => Cow::Borrowed(user_key),
-            Self::V2(_) => Cow::Owned(encode_key(&self.key(user_key)).to_vec()),
+            Self::V2(_) => Cow::Owned(encode(&self.key(user_key))),
         }
     }
 
     /// Like [`Self::position`], for the end of a range.
     pub(crate) fn end_position(self, end: &[u8]) -> Cow<'_, [u8]> {
         match self {
-            Self::V2(keyspace) if end.is_empty() => {
-                Cow::Owned(encode_key(&keyspace.end(Mode::Raw)).to_vec())
-            }
+            Self::V2(keyspace) if end.is_empty() => Cow::Owned(encode(&keyspace.end(Mode::Raw))),
             _ => self.position(end),
         }
     }
@@ -108,9 +106,9 @@ impl RawKeys {
     fn user_key_at(self, boundary: &Bytes) -> Result<Bytes> {
         match self {
             Self::V1 => Ok(boundary.clone()),
-            Self::V2(_) => decode_key(boundary)
-                .map(|key| self.user_key(key))
-                .map_err(|_| {
+            Self::V2(_) => decode_exact(boundary)
+                .map(|key| self.user_key(key.into()))
+                .ok_or_else(|| {
                     Error::Malformed("a region boundary within the keyspace is not encoded".into())
                 }),
         }
@@ -143,7 +141,7 @@ mod tests {
     #[test]
     fn clipping_ignores_region_boundaries_outside_the_keyspace() {
         let keys = RawKeys::V2(Keyspace::with_id(7).unwrap());
-        let (middle, next) = (encode_key(b"r\0\0\x07m"), encode_key(b"r\0\0\x08"));
+        let (middle, next) = (encode(b"r\0\0\x07m"), encode(b"r\0\0\x08"));
         assert_eq!(clip(keys, [b"a", &middle[..]], "", ""), "..m");
         assert_eq!(clip(keys, [&middle[..], &next[..]], "", ""), "m..");
         assert_eq!(clip(keys, [b"a", b"z"], "g", "h"), "g..h");

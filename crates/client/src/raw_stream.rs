@@ -4,7 +4,8 @@
 //! call on a stream cannot be cancelled, and its outcome is unknown whenever the stream ends. A
 //! client therefore uses the stream only while it is busy, and only for calls that it may retry.
 
-use crate::attempt::{Call, Core, Kind};
+use crate::attempt::{Core, Kind};
+use crate::call::Call;
 use crate::streams::{Request, Response, Sent};
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,10 +18,6 @@ const UNARY_CALLS_MAX: usize = 16;
 /// arrives in time. For unary calls, the store subtracts such a margin itself.
 const DEADLINE_MARGIN: Duration = Duration::from_millis(100);
 
-/// Counts the single-key calls that a client has in flight. Each call holds a clone of the `Arc`.
-#[derive(Default)]
-pub(crate) struct CallsInFlight(Arc<()>);
-
 macro_rules! define_calls {
     ($($method:ident $variant:ident $request:ident $response:ident),*) => {
         impl Core {
@@ -31,7 +28,7 @@ macro_rules! define_calls {
                 mut request: kvrpcpb::$request,
             ) -> tonic::Result<tonic::Response<kvrpcpb::$response>> {
                 request.context = Some(call.context.clone());
-                let counted = self.raw_calls.0.clone();
+                let counted = self.raw_calls.clone();
                 let in_flight = Arc::strong_count(&counted) - 1;
                 let is_busy = in_flight > UNARY_CALLS_MAX
                     || call.environment.simulator().is_some_and(|simulator| simulator.is_busy());

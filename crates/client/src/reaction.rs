@@ -21,7 +21,7 @@
 //! | anything else | route dropped | back off |
 
 use crate::Error;
-use crate::scheduler::first_line;
+use crate::error::first_line;
 use std::time::Duration;
 use strata_proto::{PERMISSION_DENIED, QUOTA_EXCEEDED, errorpb, metapb};
 

@@ -4,7 +4,8 @@
 //! once it has applied that index. Without concurrent writes, all replicas of a region return the
 //! same checksum. Requests are not retried, and the caller chooses the timeout.
 
-use crate::scheduler::{denial, first_line, timed};
+use crate::error::first_line;
+use crate::rpc::{self, denial, timed};
 use crate::{Admin, Checksum, Error, Result, channels};
 use bytes::Bytes;
 use std::time::{Duration, Instant};
@@ -68,7 +69,7 @@ impl Admin {
         let response = call
             .map_err(|_| exhausted(format!("{address}: no response within {time:?}")))?
             .map_err(|status| {
-                let last = format!("{address}: {}", channels::describe(&status));
+                let last = format!("{address}: {}", rpc::describe(&status));
                 denial(&status).unwrap_or_else(|| exhausted(last))
             })?
             .into_inner();

@@ -6,7 +6,7 @@
 //!
 //! A single request cannot be cancelled, only the whole stream. `abandoned` decides when to do so.
 
-use crate::attempt::Call;
+use crate::call::Call;
 use crate::environment::{Environment, Lost};
 use futures::future::Either;
 use futures::stream::{BoxStream, Map, ReadyChunks, StreamExt, TryStreamExt};
@@ -268,8 +268,8 @@ async fn receive(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::channels::was_never_sent;
-    use crate::scheduler::is_final;
+    use crate::rpc::is_final;
+    use crate::rpc::was_never_sent;
     use strata_proto::kvrpcpb::{GetRequest, GetResponse, RawPutRequest, ScanRequest};
     use strata_proto::tikvpb::batch_commands_response;
 

@@ -7,7 +7,9 @@
 use crate::budget::RetryBudget;
 use crate::channels;
 use crate::environment::simulate;
-use crate::scheduler::{ATTEMPT_TIMEOUT, first_line};
+use crate::error::first_line;
+use crate::rpc;
+use crate::scheduler::ATTEMPT_TIMEOUT;
 use crate::{Error, Result, Scheduler};
 use std::time::Duration;
 use strata_proto::pdpb::pd_client::PdClient;
@@ -172,7 +174,7 @@ impl Timestamps {
             return simulate!(simulator, address, Timestamps(count), ATTEMPT_TIMEOUT)
                 .await
                 .map(tonic::Response::into_inner)
-                .map_err(|status| channels::describe(&status));
+                .map_err(|status| rpc::describe(&status));
         }
         let request = pdpb::TsoRequest {
             header: Some(self.scheduler.header()),
@@ -200,7 +202,7 @@ impl Timestamps {
                 Some(error) => Err(first_line(&error.message)),
             },
             Ok(None) => Err("the timestamp stream ended".into()),
-            Err(status) => Err(channels::describe(&status)),
+            Err(status) => Err(rpc::describe(&status)),
         }
     }
 }
@@ -223,7 +225,7 @@ async fn open(
     let responses = PdClient::new(channel)
         .tso(ReceiverStream::new(queue))
         .await
-        .map_err(|status| channels::describe(&status))?
+        .map_err(|status| rpc::describe(&status))?
         .into_inner();
     Ok(Stream::Grpc {
         requests,

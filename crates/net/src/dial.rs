@@ -12,7 +12,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use crate::credentials::TlsError;
-use crate::endpoints::{split, unpinned};
+use crate::endpoints::{host_of, split, unpinned};
 use crate::secure::Secure;
 use crate::{CertificateFiles, Credentials, CredentialsError, Socket, resolve};
 
@@ -110,12 +110,6 @@ pub async fn dial_as(
         }
     }
     Err(failure)
-}
-
-/// Returns the host of `HOST:PORT`, without the brackets of an IPv6 address.
-pub(crate) fn host_of(address: &str) -> &str {
-    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-    host.trim_start_matches('[').trim_end_matches(']')
 }
 
 async fn connect(address: std::net::SocketAddr) -> io::Result<TcpStream> {

@@ -53,6 +53,12 @@ pub(crate) fn split(endpoint: &str) -> (&str, &str) {
     pinned.unwrap_or((endpoint, endpoint))
 }
 
+/// Returns the host of `HOST:PORT`, without the brackets of an IPv6 address.
+pub(crate) fn host_of(address: &str) -> &str {
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+    host.trim_start_matches('[').trim_end_matches(']')
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -11,8 +11,8 @@ use strata_proto::stratapb::{
 };
 use tokio::time::Instant;
 
-use super::{Admin, Client, first_line};
-use crate::error::{Error, Result};
+use super::{Admin, Client};
+use crate::error::{Error, Result, first_line};
 
 /// Minimum timeout of an attempt. One change can take 6 s, because the scheduler may wait 3 s for
 /// an unresponsive store, and may do so twice.

@@ -15,9 +15,10 @@
 
 pub mod course;
 
-use crate::attempt::{Call, Kind};
+use crate::attempt::Kind;
 use crate::budget::RetryBudget;
 use crate::cache::Route;
+use crate::call::Call;
 use crate::{Error, RawClient, Result, Swapped};
 use bytes::Bytes;
 use course::{Course, Met, Sessions, Step};

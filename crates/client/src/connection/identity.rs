@@ -6,8 +6,7 @@
 //! the client therefore asks which cluster is at the other end.
 
 use super::{Connection, Open, Shared};
-use crate::channels::{cause_of, was_never_sent};
-use crate::scheduler::timed;
+use crate::rpc::{cause_of, timed, was_never_sent};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;

@@ -13,6 +13,7 @@ use tokio::sync::mpsc;
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 
+use super::progress::LARGE_BYTES;
 use super::*;
 
 const TIMEOUT: Duration = Duration::from_secs(60);

@@ -3,9 +3,11 @@
 //! A node may be down, frozen, or cut off from the other nodes. A frozen node accepts connections
 //! but never responds. A node that is cut off responds to `GetMembers`, but names no leader.
 
-use super::{PdResponse, Scheduler, denial, first_line, is_final};
+use super::{PdResponse, Scheduler};
 use crate::budget::RetryBudget;
-use crate::{Connection, Error, Result, channels};
+use crate::error::first_line;
+use crate::rpc::{self, denial, is_final};
+use crate::{Connection, Error, Result};
 use futures::stream::{FuturesUnordered, StreamExt};
 use std::future::Future;
 use std::time::Duration;
@@ -199,12 +201,10 @@ impl Scheduler {
             .await
             .ok_or_else(|| transient(format!("no response within {time:?}")))?
             .map_err(|status| {
-                let message = channels::describe(&status);
+                let message = rpc::describe(&status);
                 if let Some(denied) = denial(&status) {
                     Failed::Final(denied)
-                } else if channels::is_other_cluster(&status)
-                    && self.nodes().can_do_without(address)
-                {
+                } else if rpc::is_other_cluster(&status) && self.nodes().can_do_without(address) {
                     // An address that the cluster advertises may lead to another cluster from this
                     // machine, for example beyond a forwarded port. The client's own cluster may
                     // still be at its endpoints, so the error is not final.
@@ -241,5 +241,5 @@ impl Scheduler {
 }
 
 fn pd_client(connection: Connection) -> PdClient<Connection> {
-    PdClient::new(connection).max_decoding_message_size(channels::MESSAGE_BYTES_MAX)
+    PdClient::new(connection).max_decoding_message_size(rpc::MESSAGE_BYTES_MAX)
 }

@@ -8,13 +8,15 @@
 //! * The first `GetMembers` response decides the client's cluster. Each later scheduler call carries
 //!   its ID, and all other calls use only connections that have been checked against it.
 
+mod connect;
 mod failover;
 mod failures;
 
 use crate::budget::RetryBudget;
-use crate::channels::{self, Channels};
+use crate::channels::Channels;
 use crate::endpoints::Endpoints;
 use crate::environment::Environment;
+use crate::rpc::timed;
 use crate::{Error, Options, Result};
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -23,13 +25,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use strata_keys::is_before;
 use strata_net::Security;
-use strata_proto::{KNOWN_LEADER_ONLY, PERMISSION_DENIED, metapb, pdpb};
+use strata_proto::{KNOWN_LEADER_ONLY, metapb, pdpb};
 use tokio::time::Instant;
 
 pub(crate) use failover::ATTEMPT_TIMEOUT;
-
-/// Maximum length of a server's message in an error, in characters.
-const LINE_CHARS_MAX: usize = 500;
 
 /// A region as the scheduler knows it.
 #[derive(Debug, Clone, PartialEq)]
@@ -102,118 +101,6 @@ impl_pd_response!(
 );
 
 impl Scheduler {
-    /// Connects to a cluster through one or more of its nodes, each given as `HOST:PORT`. A host
-    /// name may have the addresses of several nodes.
-    ///
-    /// # Errors
-    /// [`Error::BadEndpoint`] if the list is empty or an endpoint is invalid, [`Error::Refused`] if
-    /// access control does not know the caller, and [`Error::Exhausted`] if no node responds in
-    /// time.
-    pub async fn connect<S: AsRef<str>>(endpoints: &[S], options: Options) -> Result<Self> {
-        Self::connect_with(endpoints, options, None).await
-    }
-
-    /// Like [`Scheduler::connect`], but uses TLS if `security` is set.
-    ///
-    /// # Errors
-    /// Same as [`Scheduler::connect`].
-    pub async fn connect_with<S: AsRef<str>>(
-        endpoints: &[S],
-        options: Options,
-        security: Option<Arc<Security>>,
-    ) -> Result<Self> {
-        let scheduler = Self::new_in(Environment::default(), endpoints, options, security)?;
-        scheduler.members().await?;
-        Ok(scheduler)
-    }
-
-    /// Like [`Scheduler::connect_with`], for a client that runs inside `node`.
-    ///
-    /// # Errors
-    /// Same as [`Scheduler::connect`].
-    #[doc(hidden)]
-    pub async fn connect_inside(
-        node: crate::OwnNode,
-        options: Options,
-        security: Option<Arc<Security>>,
-    ) -> Result<Self> {
-        let dialing = Self::new_in(Environment::default(), &[&node.address], options, security)?;
-        let mut channels = dialing.channels().clone();
-        channels.own_node = Some(node);
-        let scheduler = dialing.derive(dialing.options().clone(), channels);
-        scheduler.members().await?;
-        Ok(scheduler)
-    }
-
-    /// Creates a client that learns the cluster ID from its first member list.
-    pub(crate) fn new_in<S: AsRef<str>>(
-        environment: Environment,
-        endpoints: &[S],
-        options: Options,
-        security: Option<Arc<Security>>,
-    ) -> Result<Self> {
-        let is_secure = |endpoint: &&S| endpoint.as_ref().trim().starts_with("https://");
-        if let (None, Some(endpoint)) = (&security, endpoints.iter().find(is_secure)) {
-            return Err(Error::BadEndpoint {
-                endpoint: endpoint.as_ref().into(),
-                reason: "https:// needs certificates".into(),
-            });
-        }
-        let addresses = endpoints
-            .iter()
-            .map(|endpoint| channels::normalize(endpoint.as_ref()))
-            .collect::<Result<Vec<_>>>()?;
-        let endpoints = Endpoints::new(addresses).ok_or_else(|| Error::BadEndpoint {
-            endpoint: String::new(),
-            reason: "the list of endpoints is empty".into(),
-        })?;
-        Ok(Self {
-            shared: Arc::new(Shared {
-                environment,
-                channels: Channels::new(&options, security),
-                options,
-                endpoints: Arc::new(endpoints),
-                operations: AtomicU64::new(0),
-                last_failure: Mutex::default(),
-            }),
-        })
-    }
-
-    /// Returns a client whose calls have only the rights of `user`, as do those of all clients
-    /// created from it. It shares connections with this one, but no stream. Stores accept such calls
-    /// only from nodes.
-    ///
-    /// # Errors
-    /// [`Error::InvalidArgument`] if the name cannot be sent in a header.
-    #[doc(hidden)]
-    pub fn acting_for(&self, user: &str) -> Result<Scheduler> {
-        let mut options = self.options().clone();
-        // Users must not back off in step.
-        options.seed = options.seed.wrapping_add(self.next_operation());
-        Ok(self.derive(options, self.channels().acting_for(user)?))
-    }
-
-    /// Returns a client of the same cluster with other options. It shares this client's
-    /// connections, which keep their original options. Use this instead of connecting to
-    /// [`Self::endpoints`] again, because an advertised address among them could lead to another
-    /// cluster.
-    #[doc(hidden)]
-    pub fn with_options(&self, options: Options) -> Scheduler {
-        self.derive(options, self.channels().clone())
-    }
-
-    fn derive(&self, options: Options, channels: Channels) -> Scheduler {
-        let shared = Arc::new(Shared {
-            environment: self.environment().clone(),
-            options,
-            channels,
-            endpoints: self.shared.endpoints.clone(),
-            operations: AtomicU64::new(0),
-            last_failure: Mutex::default(),
-        });
-        Self { shared }
-    }
-
     /// Returns the options that the client was created with.
     pub fn options(&self) -> &Options {
         &self.shared.options
@@ -510,13 +397,6 @@ impl Scheduler {
     }
 }
 
-/// Wraps a message in a request with the given timeout.
-pub(crate) fn timed<T>(message: T, time: Duration) -> tonic::Request<T> {
-    let mut request = tonic::Request::new(message);
-    request.set_timeout(time);
-    request
-}
-
 /// Builds a region lookup for [`Leader::Known`].
 fn known_leader_only<T>(message: T, time: Duration) -> tonic::Request<T> {
     let mut request = timed(message, time);
@@ -544,65 +424,4 @@ fn region_info(response: pdpb::GetRegionResponse, what: impl Fn() -> String) -> 
 /// Maps a peer with ID 0 to `None`, because ID 0 means "no peer" in the protocol.
 fn known_peer(peer: Option<metapb::Peer>) -> Option<metapb::Peer> {
     peer.filter(|peer| peer.id != 0)
-}
-
-/// Returns whether the status is final. Every node would return the same final status, so retrying
-/// is pointless. An HTTP/2 error is never final, because its status code comes from the transport
-/// and not from the service.
-pub(crate) fn is_final(status: &tonic::Status) -> bool {
-    use tonic::Code;
-    let final_code = matches!(
-        status.code(),
-        Code::InvalidArgument
-            | Code::Unimplemented
-            | Code::NotFound
-            | Code::OutOfRange
-            | Code::FailedPrecondition
-            | Code::PermissionDenied
-            | Code::ResourceExhausted
-    );
-    final_code && !channels::is_http2_error(status)
-}
-
-/// If the status is a refusal by access control, returns the corresponding error.
-pub(crate) fn denial(status: &tonic::Status) -> Option<Error> {
-    let is_denied = status.code() == tonic::Code::PermissionDenied
-        && status.message().starts_with(PERMISSION_DENIED);
-    is_denied.then(|| Error::refused(status.message()))
-}
-
-/// Returns the first line of a server's message, truncated to a maximum length. Control characters
-/// are replaced, so that a terminal does not interpret them.
-pub(crate) fn first_line(text: &str) -> String {
-    let line = text.lines().next().unwrap_or_default();
-    line.chars()
-        .take(LINE_CHARS_MAX)
-        .map(|char| {
-            if char.is_control() {
-                char::REPLACEMENT_CHARACTER
-            } else {
-                char
-            }
-        })
-        .collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn http2_error_is_not_a_final_status() {
-        for reason in [
-            h2::Reason::ENHANCE_YOUR_CALM,
-            h2::Reason::INADEQUATE_SECURITY,
-            h2::Reason::CANCEL,
-        ] {
-            let status = tonic::Status::from_error(h2::Error::from(reason).into());
-            assert!(!is_final(&status), "{status:?}");
-        }
-        assert!(is_final(&tonic::Status::resource_exhausted("too large")));
-        assert!(is_final(&tonic::Status::permission_denied("not here")));
-        assert!(!is_final(&tonic::Status::unavailable("later")));
-    }
 }

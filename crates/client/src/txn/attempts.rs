@@ -7,7 +7,7 @@
 use super::backend::{Command, Failure, Position};
 use super::keys::encode;
 use super::{ApiVersion, TxnClient, TxnError, TxnResult};
-use crate::Route;
+use crate::{Route, Timestamp};
 use bytes::Bytes;
 use futures::stream::{FuturesUnordered, StreamExt};
 use std::sync::Arc;
@@ -248,6 +248,16 @@ impl<'a> Attempts<'a> {
 }
 
 impl TxnClient {
+    /// Returns a new timestamp. A snapshot at this timestamp includes every commit that returned
+    /// before this call.
+    ///
+    /// # Errors
+    /// [`TxnError::Unavailable`] if the scheduler has no leader.
+    pub async fn timestamp(&self) -> TxnResult<Timestamp> {
+        let version = Attempts::new(self).timestamp().await?;
+        Ok(Timestamp::from_version(version))
+    }
+
     /// Splits sorted items into batches by region and size.
     pub(super) async fn batches<'i, I: Item>(&self, mut items: &'i [I]) -> TxnResult<Vec<&'i [I]>> {
         if items.len() == 1 {

@@ -4,9 +4,10 @@
 //! Cleanup is not needed for correctness; it only saves time for other clients. If it fails or
 //! never runs, the next transaction that encounters the locks resolves them.
 
-use super::TxnClient;
+use super::backend::Backend;
 use futures::channel::oneshot;
 use parking_lot::Mutex;
+use std::sync::Arc;
 
 /// Maximum number of background cleanups per client. Beyond that, callers run their cleanup inline,
 /// which applies backpressure.
@@ -14,7 +15,7 @@ const TASKS_MAX: usize = 4096;
 
 /// Tracks the running cleanups.
 #[derive(Default)]
-pub(super) struct Background(Mutex<State>);
+pub(super) struct Background(Arc<Mutex<State>>);
 
 #[derive(Default)]
 struct State {
@@ -25,11 +26,11 @@ struct State {
 }
 
 /// A guard that counts a task as running until the task ends or is dropped.
-struct Running(TxnClient);
+struct Running(Arc<Mutex<State>>);
 
 impl Drop for Running {
     fn drop(&mut self) {
-        let mut state = self.0.background().0.lock();
+        let mut state = self.0.lock();
         state.running -= 1;
         if state.running == 0 {
             state.waiters.clear();
@@ -37,43 +38,33 @@ impl Drop for Running {
     }
 }
 
-impl TxnClient {
+impl Background {
     /// Starts a cleanup in the background. If too many cleanups are running, returns `task` to the
     /// caller without starting it.
-    pub(super) fn try_clean_up<F>(&self, task: F) -> Option<F>
+    pub(super) fn try_start<F>(&self, backend: &dyn Backend, task: F) -> Option<F>
     where
         F: Future<Output = ()> + Send + 'static,
     {
         {
-            let mut state = self.background().0.lock();
+            let mut state = self.0.lock();
             if state.running >= TASKS_MAX {
                 return Some(task);
             }
             state.running += 1;
         }
-        let running = Running(self.clone());
-        self.backend().spawn(Box::pin(async move {
+        let running = Running(self.0.clone());
+        backend.spawn(Box::pin(async move {
             task.await;
             drop(running);
         }));
         None
     }
 
-    /// Runs a cleanup, in the background if possible.
-    pub(super) async fn clean_up(&self, task: impl Future<Output = ()> + Send + 'static) {
-        if let Some(task) = self.try_clean_up(Box::pin(task)) {
-            task.await;
-        }
-    }
-
-    /// Waits until the background cleanups have released the locks of finished transactions.
-    ///
-    /// Call this before the process exits. Commits are durable without it, but other clients may
-    /// have to wait for leftover locks to expire.
-    pub async fn flush(&self) {
+    /// Waits until no cleanup is running.
+    pub(super) async fn flush(&self) {
         let (waiter, idle) = oneshot::channel();
         {
-            let mut state = self.background().0.lock();
+            let mut state = self.0.lock();
             if state.running == 0 {
                 return;
             }

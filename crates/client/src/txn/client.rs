@@ -1,14 +1,15 @@
-//! The entry point: begins transactions, and retries them after conflicts.
+//! The client, with its settings and the state that its clones share.
+//!
+//! Elsewhere: beginning a transaction (`transaction`), running one until it commits (`retries`), and
+//! snapshots (`snapshot`).
 
-use super::attempts::Attempts;
+use super::ApiVersion;
 use super::backend::Backend;
 use super::background::Background;
-use super::feed::Hints;
 use super::grpc::Grpc;
-use super::heartbeat::Start;
-use super::history::HistoryCache;
-use super::{ApiVersion, Retries, Snapshot, Transaction, TxnOptions, TxnResult};
-use crate::{Keyspace, Options, Result, Scheduler, Security, Timestamp};
+use super::hints::Hints;
+use super::version::HistoryCache;
+use crate::{Keyspace, Options, Result, Scheduler, Security};
 use parking_lot::Mutex;
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
@@ -112,93 +113,11 @@ impl TxnClient {
     /// commit fails with that error immediately if waiting for the lock could cause a deadlock.
     ///
     /// [`Self::run_with`] retries after that error until `timeout` has elapsed in total, regardless
-    /// of [`TxnOptions::attempts`].
+    /// of [`super::TxnOptions::attempts`].
     #[must_use]
     pub fn with_lock_timeout(mut self, timeout: Duration) -> Self {
         self.lock_timeout = Some(timeout);
         self
-    }
-
-    /// Returns a new timestamp. A snapshot at this timestamp includes every commit that returned
-    /// before this call.
-    ///
-    /// # Errors
-    /// [`super::TxnError::Unavailable`] if the scheduler has no leader.
-    pub async fn timestamp(&self) -> TxnResult<Timestamp> {
-        let version = Attempts::new(self).timestamp().await?;
-        Ok(Timestamp::from_version(version))
-    }
-
-    /// Returns a read-only view of the data at a timestamp. Reads are refused if garbage collection
-    /// has passed the timestamp, or if the timestamp is more than a second in the future.
-    ///
-    /// Pass a timestamp from [`Self::timestamp`] or an earlier timestamp, rather than one from the
-    /// local clock. A read ahead of the cluster's time forces later commits to use future
-    /// timestamps. Other readers then do not see those commits until the cluster's time catches up.
-    pub fn snapshot(&self, timestamp: Timestamp) -> Snapshot {
-        Snapshot::new(self.clone(), timestamp.version())
-    }
-
-    /// Begins an optimistic transaction.
-    ///
-    /// # Errors
-    /// Same as [`Self::timestamp`].
-    pub async fn begin(&self) -> TxnResult<Transaction> {
-        self.begin_with(TxnOptions::default()).await
-    }
-
-    /// Begins a transaction with the given options.
-    ///
-    /// # Errors
-    /// Same as [`Self::timestamp`].
-    pub async fn begin_with(&self, options: TxnOptions) -> TxnResult<Transaction> {
-        let time = self.backend().now();
-        let version = Attempts::new(self).timestamp().await?;
-        let start = Start {
-            version,
-            time,
-            lock_ttl: options.lock_ttl,
-        };
-        Ok(Transaction::new(self.clone(), start, options))
-    }
-
-    /// Runs `body` in an optimistic transaction and commits it; see [`Self::run_with`].
-    ///
-    /// # Errors
-    /// Same as [`Self::run_with`].
-    pub async fn run<T>(
-        &self,
-        body: impl AsyncFnMut(&mut Transaction) -> TxnResult<T>,
-    ) -> TxnResult<T> {
-        self.run_with(TxnOptions::default(), body).await
-    }
-
-    /// Runs `body` in a transaction and commits it. After a conflict, runs `body` again in a new
-    /// transaction, up to [`TxnOptions::attempts`] times in total. At most one attempt commits.
-    ///
-    /// # Errors
-    /// If `body` or the commit fails with an error other than a conflict, returns that error. If
-    /// all attempts end in a conflict, returns the last conflict.
-    pub async fn run_with<T>(
-        &self,
-        options: TxnOptions,
-        mut body: impl AsyncFnMut(&mut Transaction) -> TxnResult<T>,
-    ) -> TxnResult<T> {
-        let mut retries = Retries::new(self, options);
-        loop {
-            let mut transaction = retries.begin().await?;
-            let result = match body(&mut transaction).await {
-                Ok(value) => transaction.commit().await.map(|_| value),
-                Err(error) => {
-                    transaction.rollback().await;
-                    Err(error)
-                }
-            };
-            match result {
-                Ok(value) => return Ok(value),
-                Err(error) => retries.back_off(error).await?,
-            }
-        }
     }
 
     pub(super) fn backend(&self) -> &dyn Backend {
@@ -217,8 +136,27 @@ impl TxnClient {
         &self.shared.hints
     }
 
-    pub(super) fn background(&self) -> &Background {
-        &self.shared.background
+    /// Starts a cleanup in the background, or returns it if too many are running.
+    pub(super) fn try_clean_up<F: Future<Output = ()> + Send + 'static>(
+        &self,
+        task: F,
+    ) -> Option<F> {
+        self.shared.background.try_start(self.backend(), task)
+    }
+
+    /// Runs a cleanup, in the background if possible.
+    pub(super) async fn clean_up(&self, task: impl Future<Output = ()> + Send + 'static) {
+        if let Some(task) = self.try_clean_up(Box::pin(task)) {
+            task.await;
+        }
+    }
+
+    /// Waits until the background cleanups have released the locks of finished transactions.
+    ///
+    /// Call this before the process exits. Commits are durable without it, but other clients may
+    /// have to wait for leftover locks to expire.
+    pub async fn flush(&self) {
+        self.shared.background.flush().await;
     }
 
     /// Returns a random pause between 50 and 100 % of `backoff`, and doubles `backoff`.

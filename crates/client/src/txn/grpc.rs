@@ -8,10 +8,11 @@
 use super::backend::{
     Backend, BoxFuture, Failure, Position, Request, Response, take_region_error, with_commands,
 };
-use crate::attempt::{Call, Core, Kind, StoreResponse};
+use crate::attempt::{Core, Kind, StoreResponse};
 use crate::budget::RetryBudget;
+use crate::call::Call;
 use crate::environment::{Calling, Environment, simulate};
-use crate::scheduler::timed;
+use crate::rpc::timed;
 use crate::streams::Sent;
 use crate::{Admin, Error, Route, Scheduler, Timestamps, channels};
 use std::sync::Arc;

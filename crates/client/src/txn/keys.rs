@@ -4,7 +4,7 @@
 //! receive and return. Region boundaries are keys in the memcomparable *encoding*.
 
 use super::{ApiVersion, TxnError, TxnResult};
-use crate::scheduler::first_line;
+use crate::error::first_line;
 use crate::{Keyspace, Scan};
 use bytes::Bytes;
 use strata_keys::{Mode, PREFIX_BYTES, TXN_V2_END, memcomparable};
@@ -150,12 +150,12 @@ impl ApiVersion {
 }
 
 /// Encodes a key, so that it can be compared with region boundaries.
-pub(crate) fn encode(key: &[u8]) -> Bytes {
+pub(super) fn encode(key: &[u8]) -> Bytes {
     memcomparable::encode(key).into()
 }
 
 /// Decodes a region boundary into a key.
-pub(crate) fn decode(boundary: &[u8]) -> TxnResult<Bytes> {
+pub(super) fn decode(boundary: &[u8]) -> TxnResult<Bytes> {
     let Some(key) = memcomparable::decode_exact(boundary) else {
         return Err(TxnError::Refused(RAW_BOUNDARY.about(
             format_args!("\"{}\"", boundary.escape_ascii()),

@@ -17,7 +17,6 @@
 //! therefore stored in the owner's field, after [`VALUE_MARK`] and a checksum of the key. An older release
 //! sees a lock with a longer owner, and keeps the value when it renews the lock.
 
-use super::lease_queue::is_place;
 use super::{Transaction, TxnClient, TxnError, TxnResult};
 use crate::Timestamp;
 use std::time::Duration;
@@ -40,6 +39,9 @@ const OWNER_BYTES_MAX: usize = 256;
 /// value that the holder has published. Unicode reserves the code point for such internal uses.
 const VALUE_MARK: char = '\u{fdd0}';
 const CHECKSUM_DIGITS: usize = 8;
+/// Each waiter for a lock has a key in the lock's queue, called its place. That key consists of the
+/// lock's key, this text, and two digits.
+pub(super) const PLACE_INFIX: &[u8] = b"\0waiter/";
 
 /// Why a call on a lock failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -409,6 +411,13 @@ pub(super) async fn try_change(
     }
     txn.commit().await?;
     Ok(Ok(lease.token))
+}
+
+/// Returns whether `key` has the form of a waiter's place.
+pub(super) fn is_place(key: &[u8]) -> bool {
+    key.split_last_chunk::<2>().is_some_and(|(prefix, number)| {
+        prefix.ends_with(PLACE_INFIX) && number.iter().all(u8::is_ascii_digit)
+    })
 }
 
 #[cfg(test)]

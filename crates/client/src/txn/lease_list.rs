@@ -8,8 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::lease::Lease;
-use super::lease_queue::is_place;
+use super::lease::{Lease, is_place};
 use super::{LockHolder, Snapshot, Transaction, TxnClient, TxnResult};
 use crate::Scan;
 

@@ -16,13 +16,10 @@ use bytes::Bytes;
 use futures::future::{select, try_join};
 use futures::{TryStreamExt, future::ready};
 
-use super::lease::{Change, Claim, Lease, try_change};
+use super::lease::{Change, Claim, Lease, PLACE_INFIX, is_place, try_change};
 use super::{LockError, Transaction, TxnClient, TxnError, TxnResult, WatchEvent, WatchOptions};
 use crate::{Scan, Timestamp};
 
-/// Each waiter for a lock has a key in the lock's queue, called its place. That key consists of the
-/// lock's key, this text, and two digits.
-const PLACE_INFIX: &[u8] = b"\0waiter/";
 /// Maximum number of waiters in a lock's queue. Further waiters join it when a place becomes free.
 const PLACES: usize = 100;
 /// A new waiter chooses among this many free places of the queue. If all took the first free one,
@@ -419,11 +416,4 @@ impl Queue {
         let index = places.position(|(_, place)| place.owner == owner)?;
         Some(self.live.remove(index))
     }
-}
-
-/// Returns whether `key` has the form of a waiter's place.
-pub(super) fn is_place(key: &[u8]) -> bool {
-    key.split_last_chunk::<2>().is_some_and(|(prefix, number)| {
-        prefix.ends_with(PLACE_INFIX) && number.iter().all(u8::is_ascii_digit)
-    })
 }

@@ -1,7 +1,48 @@
-//! Decides whether and when a failed transaction runs again.
+//! Runs a closure in a transaction, and decides whether and when a failed one runs again.
 
 use super::{Transaction, TxnClient, TxnError, TxnOptions, TxnResult};
 use std::time::Duration;
+
+impl TxnClient {
+    /// Runs `body` in an optimistic transaction and commits it; see [`Self::run_with`].
+    ///
+    /// # Errors
+    /// Same as [`Self::run_with`].
+    pub async fn run<T>(
+        &self,
+        body: impl AsyncFnMut(&mut Transaction) -> TxnResult<T>,
+    ) -> TxnResult<T> {
+        self.run_with(TxnOptions::default(), body).await
+    }
+
+    /// Runs `body` in a transaction and commits it. After a conflict, runs `body` again in a new
+    /// transaction, up to [`TxnOptions::attempts`] times in total. At most one attempt commits.
+    ///
+    /// # Errors
+    /// If `body` or the commit fails with an error other than a conflict, returns that error. If
+    /// all attempts end in a conflict, returns the last conflict.
+    pub async fn run_with<T>(
+        &self,
+        options: TxnOptions,
+        mut body: impl AsyncFnMut(&mut Transaction) -> TxnResult<T>,
+    ) -> TxnResult<T> {
+        let mut retries = Retries::new(self, options);
+        loop {
+            let mut transaction = retries.begin().await?;
+            let result = match body(&mut transaction).await {
+                Ok(value) => transaction.commit().await.map(|_| value),
+                Err(error) => {
+                    transaction.rollback().await;
+                    Err(error)
+                }
+            };
+            match result {
+                Ok(value) => return Ok(value),
+                Err(error) => retries.back_off(error).await?,
+            }
+        }
+    }
+}
 
 /// The attempts and the time that one call of `run` has used.
 pub(crate) struct Retries<'a> {

@@ -45,6 +45,18 @@ pub struct Snapshot {
     pub(super) version: u64,
 }
 
+impl TxnClient {
+    /// Returns a read-only view of the data at a timestamp. Reads are refused if garbage collection
+    /// has passed the timestamp, or if the timestamp is more than a second in the future.
+    ///
+    /// Pass a timestamp from [`Self::timestamp`] or an earlier timestamp, rather than one from the
+    /// local clock. A read ahead of the cluster's time forces later commits to use future
+    /// timestamps. Other readers then do not see those commits until the cluster's time catches up.
+    pub fn snapshot(&self, timestamp: Timestamp) -> Snapshot {
+        Snapshot::new(self.clone(), timestamp.version())
+    }
+}
+
 impl Snapshot {
     pub(super) fn new(client: TxnClient, version: u64) -> Self {
         Self { client, version }

@@ -1,5 +1,6 @@
 //! A transaction's write buffer, and reads that take it into account.
 
+use super::attempts::Attempts;
 use super::commit::Commit;
 use super::heartbeat::Start;
 use super::pessimistic::Locks;
@@ -44,6 +45,31 @@ enum Change {
     Lock,
     Put(Bytes),
     Delete,
+}
+
+impl TxnClient {
+    /// Begins an optimistic transaction.
+    ///
+    /// # Errors
+    /// Same as [`Self::timestamp`].
+    pub async fn begin(&self) -> TxnResult<Transaction> {
+        self.begin_with(TxnOptions::default()).await
+    }
+
+    /// Begins a transaction with the given options.
+    ///
+    /// # Errors
+    /// Same as [`Self::timestamp`].
+    pub async fn begin_with(&self, options: TxnOptions) -> TxnResult<Transaction> {
+        let time = self.backend().now();
+        let version = Attempts::new(self).timestamp().await?;
+        let start = Start {
+            version,
+            time,
+            lock_ttl: options.lock_ttl,
+        };
+        Ok(Transaction::new(self.clone(), start, options))
+    }
 }
 
 impl Transaction {

@@ -7,8 +7,6 @@ use rustls::pki_types::CertificateDer;
 use x509_cert::certificate::{CertificateInner, Raw, TbsCertificateInner};
 use x509_cert::der::{DateTime, Decode};
 
-use super::CertificateFiles;
-
 /// A certificate is due for renewal two weeks before it expires.
 const WARNING_SECONDS: u64 = 14 * 24 * 3600;
 /// A short-lived certificate is due for renewal only in the last fifth of its lifetime. Without
@@ -47,19 +45,18 @@ impl Lifetime {
 /// The result includes the CA's lifetime. Although rustls ignores the CA's dates, other TLS
 /// libraries check them. Unrelated certificates in a bundle are excluded.
 pub(super) fn lifetimes(
-    files: &CertificateFiles,
-    chain: &[CertificateDer<'_>],
-    authorities: &[CertificateDer<'_>],
+    (chain_file, chain): (&Path, &[CertificateDer<'_>]),
+    (ca_file, authorities): (&Path, &[CertificateDer<'_>]),
 ) -> Vec<Lifetime> {
     let Some(mut last) = chain.first().and_then(parse) else {
         return Vec::new();
     };
-    let mut lifetimes = vec![Lifetime::new(&last, "the certificate", &files.certificate)];
+    let mut lifetimes = vec![Lifetime::new(&last, "the certificate", chain_file)];
     let mut intermediates = chain.iter().skip(1).filter_map(parse).collect();
     let mut authorities = authorities.iter().filter_map(parse).collect();
     loop {
         if let Some(ca) = take_issuer(&mut authorities, &last) {
-            lifetimes.push(Lifetime::new(&ca, "the CA certificate", &files.ca));
+            lifetimes.push(Lifetime::new(&ca, "the CA certificate", ca_file));
             return lifetimes;
         }
         let Some(issuer) = take_issuer(&mut intermediates, &last) else {
@@ -68,7 +65,7 @@ pub(super) fn lifetimes(
         lifetimes.push(Lifetime::new(
             &issuer,
             "an intermediate certificate",
-            &files.certificate,
+            chain_file,
         ));
         last = issuer;
     }

@@ -145,7 +145,7 @@ impl CertificateFiles {
             client: Arc::new(client),
         };
         Ok(Loaded {
-            lifetimes: lifetimes(self, &chain, &authorities),
+            lifetimes: lifetimes((&self.certificate, &chain), (&self.ca, &authorities)),
             configs,
             chain,
             roots,

@@ -102,7 +102,7 @@ impl Credentials {
     /// from blocking the threads that serve connections.
     #[must_use]
     pub fn serving_at(mut self, address: &str) -> Self {
-        self.host = Some(crate::dial::host_of(address).to_owned());
+        self.host = Some(crate::endpoints::host_of(address).to_owned());
         self
     }
 

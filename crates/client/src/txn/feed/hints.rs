@@ -2,25 +2,15 @@
 //!
 //! A hint only postpones a round, so a wrong one delays events but loses none.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use strata_proto::stratapb::FeedCursor;
 
 use super::Feed;
+use crate::txn::hints::Hint;
 
 /// How long a change is remembered, so that all feeds of its region notice it.
 const CHANGE_TIME: Duration = Duration::from_secs(2);
-
-/// The results of recent surveys, by region ID and log index.
-#[derive(Default)]
-pub(crate) struct Hints(Mutex<BTreeMap<(u64, u64), Hint>>);
-
-struct Hint {
-    is_quiet: bool,
-    until: Duration,
-}
 
 fn place(cursor: &FeedCursor) -> (u64, u64) {
     (

@@ -37,8 +37,6 @@ use super::attempts::Attempts;
 use super::{TxnClient, TxnError};
 use cursors::{Cursors, Span, intersection, union};
 pub(super) use held::{HeldSurveys, Wake};
-pub(super) use hints::Hints;
-use regions::Reading;
 
 /// Receives the pages of a round, in the order in which they must be replayed.
 pub trait Sink {
@@ -256,8 +254,8 @@ impl Feed {
             records_max: self.options.page_records_max,
             ..ChangesRequest::default()
         };
-        let resolved_ts = Reading::new(self, round, request.clone(), quiet)
-            .run(sink)
+        let resolved_ts = self
+            .read_regions(round, request.clone(), quiet, sink)
             .await?;
         let list = join(self.new_erasures(), after_reads).await.0?;
         round.erasures = list.erasures;
@@ -280,8 +278,7 @@ impl Feed {
                     all_versions: self.options.recopies_all_versions,
                     ..request.clone()
                 };
-                Reading::new(self, round, recopy, BTreeSet::new())
-                    .run(sink)
+                self.read_regions(round, recopy, BTreeSet::new(), sink)
                     .await?;
             }
         }

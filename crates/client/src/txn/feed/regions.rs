@@ -72,8 +72,21 @@ impl Job {
     }
 }
 
+impl Feed {
+    /// Passes all pages of a request to the sink, and returns the lowest resolved timestamp of the regions.
+    pub(super) async fn read_regions<S: Sink>(
+        &self,
+        round: &mut Round,
+        request: ChangesRequest,
+        quiet: BTreeSet<Bytes>,
+        sink: &mut S,
+    ) -> Result<u64, Stop<S::Error>> {
+        Reading::new(self, round, request, quiet).run(sink).await
+    }
+}
+
 /// One pass over the ranges of a request.
-pub(super) struct Reading<'a> {
+struct Reading<'a> {
     feed: &'a Feed,
     round: &'a mut Round,
     request: ChangesRequest,
@@ -91,7 +104,7 @@ pub(super) struct Reading<'a> {
 }
 
 impl<'a> Reading<'a> {
-    pub(super) fn new(
+    fn new(
         feed: &'a Feed,
         round: &'a mut Round,
         request: ChangesRequest,
@@ -116,8 +129,7 @@ impl<'a> Reading<'a> {
         }
     }
 
-    /// Passes all pages to the sink, and returns the lowest resolved timestamp of the regions.
-    pub(super) async fn run<S: Sink>(mut self, sink: &mut S) -> Result<u64, Stop<S::Error>> {
+    async fn run<S: Sink>(mut self, sink: &mut S) -> Result<u64, Stop<S::Error>> {
         let (mut restarts, mut timeouts) = (0, Vec::<TxnError>::new());
         while restarts < RESTARTS_MAX {
             self.start_jobs().await?;

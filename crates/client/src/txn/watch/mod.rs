@@ -22,7 +22,6 @@ use super::feed::{
 use super::keys::encode;
 use super::{TxnClient, TxnError, TxnResult};
 use crate::{Scan, Timestamp};
-use schedule::Outlook;
 
 /// How long stores keep their journals after a round.
 const JOURNAL_TIME: Duration = Duration::from_secs(60);
@@ -237,6 +236,24 @@ impl TxnClient {
         });
         Ok(events.boxed())
     }
+}
+
+/// The state in which the last round has left the watch. It decides when the next round runs.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Outlook {
+    /// The last round was incomplete, or dropped later versions because they were beyond the
+    /// buffer's horizon. Its cursors then cannot show whether anything is left to read, so the
+    /// watch does not wait for a report.
+    #[default]
+    Unknown,
+    /// The last round read commits that it could not deliver yet. No store will report them again,
+    /// so the next round must not wait for a report.
+    Behind,
+    /// The last round left something that may change without any commit, such as a lock that
+    /// expires. The watch therefore keeps polling.
+    Unsettled,
+    /// The last round left nothing pending, so the watch can wait until a store reports a change.
+    Current,
 }
 
 struct Watcher {

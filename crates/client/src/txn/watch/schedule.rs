@@ -7,30 +7,12 @@
 
 use std::time::Duration;
 
-use super::{IDLE_INTERVAL, JOURNAL_TIME, STALL_TIME, WatchLimits, Watcher};
+use super::{IDLE_INTERVAL, JOURNAL_TIME, Outlook, STALL_TIME, WatchLimits, Watcher};
 use crate::txn::backend::Backend;
 use crate::txn::feed::Wake;
 
 /// A watch that sees more commits than this in an interval reads them in batches.
 const COMMITS_PER_INTERVAL: u32 = 32;
-
-/// The state in which the last round has left the watch. It decides when the next round runs.
-#[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub(super) enum Outlook {
-    /// The last round was incomplete, or dropped later versions because they were beyond the
-    /// buffer's horizon. Its cursors then cannot show whether anything is left to read, so the
-    /// watch does not wait for a report.
-    #[default]
-    Unknown,
-    /// The last round read commits that it could not deliver yet. No store will report them again,
-    /// so the next round must not wait for a report.
-    Behind,
-    /// The last round left something that may change without any commit, such as a lock that
-    /// expires. The watch therefore keeps polling.
-    Unsettled,
-    /// The last round left nothing pending, so the watch can wait until a store reports a change.
-    Current,
-}
 
 impl Watcher {
     /// Waits until the next round is worthwhile, and the shared limits allow it.

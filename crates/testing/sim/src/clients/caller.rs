@@ -13,7 +13,7 @@ use futures::future::{Either, select};
 use rand::RngExt;
 use rand::seq::{IndexedRandom, SliceRandom};
 use strata_client::clerk::Clerk;
-use strata_client::environment::keyspace;
+use strata_client::simulation::keyspace;
 use strata_client::{Error, Options, RawClient, Result, Scan};
 use strata_keys::{PREFIX_BYTES, split_keyspace};
 use strata_proto::metapb::Region;
