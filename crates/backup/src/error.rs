@@ -121,7 +121,7 @@ pub enum Error {
     },
     /// The changes of the cluster cannot be read.
     #[error(transparent)]
-    Feed(#[from] strata_client::txn::feed::FeedError),
+    Feed(#[from] strata_client::internal::feed::FeedError),
     /// A repository is unavailable or unsuitable.
     #[error("{0}")]
     Repository(String),

@@ -54,5 +54,5 @@ pub use restore::{
     UndoOptions, abandon, overwrite, restore, restore_users, undo,
 };
 pub use space::Space;
+pub use strata_client::internal::selection::Selection;
 pub use strata_client::txn::Time;
-pub use strata_client::txn::selection::Selection;

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use strata_access::keyspace_ranges;
 use strata_client::Timestamp;
-use strata_client::txn::past::{Time, check_time, created};
+use strata_client::internal::past::{Time, check_time, created};
 use strata_proto::keyspacepb::KeyspaceMeta;
 use strata_proto::stratapb::grant::Keys;
 use strata_proto::stratapb::{AccessPolicy, Erasure, ErasureList, FeedRange};

@@ -4,7 +4,8 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 use strata_access::KEYSPACE_ID_MAX;
-use strata_client::txn::{ApiVersion, expired_lock};
+use strata_client::internal::expired_lock;
+use strata_client::txn::ApiVersion;
 use strata_keys::{KeyRange, Mode, PlainKey, successor};
 use strata_proto::stratapb::{ArchiveHeader, FeedRange, RawSpace, StoredPair, UsageScope};
 

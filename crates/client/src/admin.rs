@@ -6,7 +6,7 @@ mod backup;
 mod erasures;
 mod history;
 mod merge;
-mod usage;
+pub(crate) mod usage;
 mod verify;
 mod zones;
 

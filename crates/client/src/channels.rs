@@ -3,7 +3,8 @@
 //! A [`Connection`] connects on its first call and reconnects after a failure, so a cached
 //! connection never needs to be replaced. Multiple connections to one address are used round-robin.
 
-use crate::{Connection, Error, Options, OwnNode, Result};
+use crate::connection::OwnNode;
+use crate::{Connection, Error, Options, Result};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,5 +1,4 @@
-//! The clock, executor and transport of a client: tokio and gRPC, or those of a [`Simulator`]. The
-//! public items exist for the simulator and the HTTP API, and are not a stable API.
+//! The clock, executor and transport of a client: tokio and gRPC, or those of a [`Simulator`].
 //!
 //! Only the calls in [`Request`] and the `BatchCommands` stream can be simulated. They pass
 //! as messages, without being encoded.

@@ -107,9 +107,10 @@ mod channels;
 pub mod clerk;
 mod connection;
 mod endpoints;
-#[doc(hidden)]
-pub mod environment;
+mod environment;
 mod error;
+#[doc(hidden)]
+pub mod internal;
 mod keyspace;
 pub mod kv;
 mod options;
@@ -123,8 +124,7 @@ mod replicas;
 mod routing;
 mod rpc;
 mod scheduler;
-#[doc(hidden)]
-pub mod simulation;
+mod simulation;
 mod stamps;
 mod streams;
 mod timestamps;
@@ -134,8 +134,6 @@ pub use admin::Admin;
 pub use bytes::Bytes;
 pub use cache::Route;
 pub use channels::normalize as normalize_endpoint;
-#[doc(hidden)]
-pub use connection::OwnNode;
 pub use connection::{Connection, ResponseBody};
 pub use error::{Error, Result};
 pub use keyspace::Keyspace;

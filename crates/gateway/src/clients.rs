@@ -8,7 +8,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use strata_client::{Admin, Keyspace, Options, OwnNode, RawClient, Scheduler, Security, TxnClient};
+use strata_client::internal::{OwnNode, acting_for, connect_inside};
+use strata_client::{Admin, Keyspace, Options, RawClient, Scheduler, Security, TxnClient};
 
 use crate::Settings;
 use crate::problem::{Code, Result};
@@ -82,7 +83,7 @@ impl Users {
         let node = self.node().await?;
         // While TLS is being enabled, a plaintext caller has no name, as it has over gRPC.
         let scheduler = match self.security {
-            Some(_) => node.acting_for(name.as_deref().unwrap_or_default())?,
+            Some(_) => acting_for(&node, name.as_deref().unwrap_or_default())?,
             None => node,
         };
         let mut by_name = self.by_name.lock();
@@ -120,10 +121,9 @@ impl Users {
         };
         let unavailable =
             |error: strata_client::Error| Code::Unavailable.because(error.to_string());
-        let scheduler =
-            Scheduler::connect_inside(self.own_node.clone(), options, self.security.clone())
-                .await
-                .map_err(unavailable)?;
+        let scheduler = connect_inside(self.own_node.clone(), options, self.security.clone())
+            .await
+            .map_err(unavailable)?;
         // A new cluster begins its record of erasures at the first read, and earlier versions are `gone`.
         Admin::new(scheduler.clone())
             .erasures(u64::MAX)

@@ -37,7 +37,7 @@ pub use browser::{link as browser_link, search_link as browser_search_link};
 pub use moment::parse_moment;
 pub use settings::Settings;
 pub use state::Gateway;
-pub use strata_client::OwnNode;
+pub use strata_client::internal::OwnNode;
 
 use std::sync::Arc;
 
@@ -46,7 +46,7 @@ use http::header::{
     CACHE_CONTROL, CONTENT_LENGTH, CONTENT_SECURITY_POLICY, X_CONTENT_TYPE_OPTIONS,
 };
 use http::{HeaderValue, Method, Request, StatusCode};
-use strata_client::environment::HTTP_CLIENT;
+use strata_client::internal::HTTP_CLIENT;
 
 use budget::MemoryBudget;
 use document::Response;

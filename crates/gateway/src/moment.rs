@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use jiff::{Span, SpanRelativeTo, Timestamp};
+use strata_client::internal::moment::Moment;
 use strata_client::txn::Time;
-use strata_client::txn::moment::Moment;
 
 /// Parses an age such as `-10m`, a date with an offset, a timestamp or a version.
 #[must_use]

@@ -12,6 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use strata_client::TxnClient;
+use strata_client::internal::delete_expired_lock;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::sleep;
 
@@ -89,7 +90,7 @@ impl Reaper {
         let mut failures = 0;
         while failures < FAILURES_MAX {
             sleep(due).await;
-            let check = Box::pin(self.checks.run(client.delete_expired_lock(key, token)));
+            let check = Box::pin(self.checks.run(delete_expired_lock(client, key, token)));
             (due, failures) = match check.await {
                 Ok(Ok(None)) => return,
                 Ok(Ok(Some(left))) => (left, 0),

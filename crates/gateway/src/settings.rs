@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use strata_client::{OwnNode, Security};
+use strata_client::Security;
+use strata_client::internal::OwnNode;
 
 /// What a gateway needs from its node.
 pub struct Settings {

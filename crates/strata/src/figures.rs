@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use strata_client::Admin;
+use strata_client::internal::usage_report;
 use strata_proto::stratapb::{UsageFigures, UsageReport};
 
 use crate::args::Global;
@@ -18,7 +19,7 @@ pub const RATE_COLUMNS: [&str; 2] = ["reads/s", "writes/s"];
 /// lists are still useful without these figures.
 pub async fn query(global: &Global, admin: &Admin) -> Option<UsageReport> {
     let limit = Duration::from_secs_f64(global.timeout / TIMEOUT_SHARE);
-    tokio::time::timeout(limit, admin.usage_report(None))
+    tokio::time::timeout(limit, usage_report(admin, None))
         .await
         .ok()?
         .ok()

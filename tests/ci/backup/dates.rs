@@ -2,7 +2,7 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use strata_client::txn::past::date;
+use strata_client::internal::past::date;
 
 use super::*;
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use strata_backup::{Selection, Time, UndoOptions};
-use strata_client::txn::moment::Moment;
+use strata_client::internal::moment::Moment;
 use strata_proto::pdpb::pd_client::PdClient;
 use strata_proto::pdpb::{GetGcStateRequest, RequestHeader};
 

@@ -6,7 +6,7 @@ use std::os::fd::FromRawFd;
 use std::process::Command;
 use std::ptr::{null, null_mut};
 use std::time::UNIX_EPOCH;
-use strata_client::txn::past::date;
+use strata_client::internal::past::date;
 use strata_tests::tls_flags;
 use strata_tests::{
     ClientProgram, Cluster, ClusterOptions, Finished, ReservedPort, eventually_sync, http_get,

@@ -6,7 +6,7 @@ use std::time::UNIX_EPOCH;
 
 use bytes::Bytes;
 use serde_json::{Value, json};
-use strata_client::txn::past::date;
+use strata_client::internal::past::date;
 use strata_client::{Options, TxnClient};
 use strata_keys::memcomparable;
 use strata_proto::PERMISSION_DENIED;

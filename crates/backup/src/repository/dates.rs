@@ -14,11 +14,11 @@ pub(super) fn between(earlier_ts: u64, later_ts: u64) -> Duration {
 /// Formats a timestamp as in RFC 3339, rounded down to a millisecond.
 #[must_use]
 pub fn date(timestamp: u64) -> String {
-    strata_client::txn::past::date(millis(timestamp) as i64)
+    strata_client::internal::past::date(millis(timestamp) as i64)
 }
 
 /// Like [`date`], but rounds up, so that the beginning of an interval stays within it.
 #[must_use]
 pub fn first_date(timestamp: u64) -> String {
-    strata_client::txn::past::date(millis(timestamp.saturating_sub(1)) as i64 + 1)
+    strata_client::internal::past::date(millis(timestamp.saturating_sub(1)) as i64 + 1)
 }

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use prost::Message;
-use strata_client::txn::moment::{LOCAL_CLOCK, Moment, convert_date};
+use strata_client::internal::moment::{LOCAL_CLOCK, Moment, convert_date};
 use strata_client::{RawClient, Timestamp};
 use strata_keys::range_contains;
 use strata_proto::stratapb::ArchiveHeader;

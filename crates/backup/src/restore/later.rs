@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use strata_client::TxnError;
-use strata_client::txn::feed::{Feed, FeedOptions, FeedPage, FeedPosition, FeedRange, Sink};
+use strata_client::internal::feed::{Feed, FeedOptions, FeedPage, FeedPosition, FeedRange, Sink};
 
 use crate::cluster::Cluster;
 use crate::{Error, Result, Space};

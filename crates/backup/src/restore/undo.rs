@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use strata_client::txn::moment::{LOCAL_CLOCK, Moment};
+use strata_client::internal::moment::{LOCAL_CLOCK, Moment};
 use strata_client::{RawClient, Timestamp};
 use strata_scheduler::undo_hash;
 

@@ -14,7 +14,7 @@ impl Admin {
     /// runs an older version, and [`Error::Exhausted`](crate::Error::Exhausted) if no node responds
     /// in time.
     pub async fn usage(&self, scope: Option<UsageScope>) -> Result<ClusterUsage> {
-        let report = self.usage_report(scope).await?;
+        let report = usage_report(self, scope).await?;
         let scopes = report.scopes.into_iter().map(|row| ScopeUsage {
             scope: row.scope,
             keyspace: row.keyspace,
@@ -33,20 +33,20 @@ impl Admin {
             omitted_scopes: report.omitted_scopes,
         })
     }
+}
 
-    /// Like [`Self::usage`], but the result may gain fields. This is not a stable API.
-    #[doc(hidden)]
-    pub async fn usage_report(&self, scope: Option<UsageScope>) -> Result<UsageReport> {
-        let request = UsageRequest {
-            scope,
-            regions_max: u32::MAX,
-        };
-        self.call_any_node_within(
-            self.access_attempt_timeout(),
+/// Like [`Admin::usage`], but the result may gain fields.
+pub async fn usage_report(admin: &Admin, scope: Option<UsageScope>) -> Result<UsageReport> {
+    let request = UsageRequest {
+        scope,
+        regions_max: u32::MAX,
+    };
+    admin
+        .call_any_node_within(
+            admin.access_attempt_timeout(),
             &mut false,
             request,
             Client::usage,
         )
         .await
-    }
 }

@@ -186,10 +186,8 @@ impl Clerk {
         self.execute(key, body).await.and_then(executed)
     }
 
-    /// Executes one operation on a key exactly once. It is public only for the simulator, and not a
-    /// stable API.
-    #[doc(hidden)]
-    pub async fn execute(&mut self, key: &[u8], body: Body) -> Result<SessionAnswer> {
+    /// Executes one operation on a key exactly once.
+    pub(crate) async fn execute(&mut self, key: &[u8], body: Body) -> Result<SessionAnswer> {
         let mut budget = self.client.scheduler().budget();
         self.sessions.begin();
         let result = self.drive(key, &body, &mut budget).await;

@@ -14,7 +14,6 @@ use tokio::sync::mpsc;
 const PIPE_BYTES: usize = 256 << 10;
 
 /// The node inside which a client runs.
-#[doc(hidden)]
 #[derive(Clone)]
 pub struct OwnNode {
     /// The address that the node advertises, as `HOST:PORT`.

@@ -2,6 +2,7 @@
 
 use super::{Scheduler, Shared};
 use crate::channels::{self, Channels};
+use crate::connection::OwnNode;
 use crate::endpoints::Endpoints;
 use crate::environment::Environment;
 use crate::{Error, Options, Result};
@@ -32,24 +33,6 @@ impl Scheduler {
         security: Option<Arc<Security>>,
     ) -> Result<Self> {
         let scheduler = Self::new_in(Environment::default(), endpoints, options, security)?;
-        scheduler.members().await?;
-        Ok(scheduler)
-    }
-
-    /// Like [`Scheduler::connect_with`], for a client that runs inside `node`.
-    ///
-    /// # Errors
-    /// Same as [`Scheduler::connect`].
-    #[doc(hidden)]
-    pub async fn connect_inside(
-        node: crate::OwnNode,
-        options: Options,
-        security: Option<Arc<Security>>,
-    ) -> Result<Self> {
-        let dialing = Self::new_in(Environment::default(), &[&node.address], options, security)?;
-        let mut channels = dialing.channels().clone();
-        channels.own_node = Some(node);
-        let scheduler = dialing.derive(dialing.options().clone(), channels);
         scheduler.members().await?;
         Ok(scheduler)
     }
@@ -88,25 +71,10 @@ impl Scheduler {
         })
     }
 
-    /// Returns a client whose calls have only the rights of `user`, as do those of all clients
-    /// created from it. It shares connections with this one, but no stream. Stores accept such calls
-    /// only from nodes.
-    ///
-    /// # Errors
-    /// [`Error::InvalidArgument`] if the name cannot be sent in a header.
-    #[doc(hidden)]
-    pub fn acting_for(&self, user: &str) -> Result<Scheduler> {
-        let mut options = self.options().clone();
-        // Users must not back off in step.
-        options.seed = options.seed.wrapping_add(self.next_operation());
-        Ok(self.derive(options, self.channels().acting_for(user)?))
-    }
-
     /// Returns a client of the same cluster with other options. It shares this client's
     /// connections, which keep their original options. Use this instead of connecting to
     /// [`Self::endpoints`] again, because an advertised address among them could lead to another
     /// cluster.
-    #[doc(hidden)]
     pub fn with_options(&self, options: Options) -> Scheduler {
         self.derive(options, self.channels().clone())
     }
@@ -122,4 +90,34 @@ impl Scheduler {
         });
         Self { shared }
     }
+}
+
+/// Returns a client whose calls have only the rights of `user`, as do those of all clients
+/// created from it. It shares connections with `scheduler`, but no stream. Stores accept such calls
+/// only from nodes.
+///
+/// # Errors
+/// [`Error::InvalidArgument`] if the name cannot be sent in a header.
+pub fn acting_for(scheduler: &Scheduler, user: &str) -> Result<Scheduler> {
+    let mut options = scheduler.options().clone();
+    // Users must not back off in step.
+    options.seed = options.seed.wrapping_add(scheduler.next_operation());
+    Ok(scheduler.derive(options, scheduler.channels().acting_for(user)?))
+}
+
+/// Like [`Scheduler::connect_with`], for a client that runs inside `node`.
+///
+/// # Errors
+/// Same as [`Scheduler::connect`].
+pub async fn connect_inside(
+    node: OwnNode,
+    options: Options,
+    security: Option<Arc<Security>>,
+) -> Result<Scheduler> {
+    let dialing = Scheduler::new_in(Environment::default(), &[&node.address], options, security)?;
+    let mut channels = dialing.channels().clone();
+    channels.own_node = Some(node);
+    let scheduler = dialing.derive(dialing.options().clone(), channels);
+    scheduler.members().await?;
+    Ok(scheduler)
 }

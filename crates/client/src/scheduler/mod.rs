@@ -8,7 +8,7 @@
 //! * The first `GetMembers` response decides the client's cluster. Each later scheduler call carries
 //!   its ID, and all other calls use only connections that have been checked against it.
 
-mod connect;
+pub(crate) mod connect;
 mod failover;
 mod failures;
 

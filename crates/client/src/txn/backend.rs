@@ -1,5 +1,4 @@
-//! The interface between transactions and their environment. It exists for the simulator, and is
-//! not a stable API.
+//! The interface between transactions and their environment. It exists for the simulator.
 
 use crate::Route;
 use bytes::Bytes;

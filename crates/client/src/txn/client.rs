@@ -69,28 +69,7 @@ impl TxnClient {
     /// If called outside a tokio runtime.
     pub fn new(scheduler: Scheduler) -> Self {
         let options = scheduler.options().clone();
-        Self::with_backend(Arc::new(Grpc::start(scheduler)), options)
-    }
-
-    /// Creates a client that uses `backend`. Only the timeouts, backoff and seed of `options` are
-    /// used.
-    #[doc(hidden)]
-    pub fn with_backend(backend: Arc<dyn Backend>, options: Options) -> Self {
-        let shared = Shared {
-            backend,
-            jitter: Mutex::new(ChaCha8Rng::seed_from_u64(options.seed)),
-            options,
-            background: Background::default(),
-            hints: Hints::default(),
-            history: HistoryCache::default(),
-        };
-        Self {
-            shared: Arc::new(shared),
-            api: ApiVersion::default(),
-            lock_timeout: None,
-            omitted: Vec::new(),
-            disk_full: DiskFullOpt::NotAllowedOnFull,
-        }
+        with_backend(Arc::new(Grpc::start(scheduler)), options)
     }
 
     /// Selects the API version, which determines the key space.
@@ -164,5 +143,25 @@ impl TxnClient {
         let range = *backoff / 2..=*backoff;
         *backoff = backoff.saturating_mul(2).min(self.options().pause_max);
         self.shared.jitter.lock().random_range(range)
+    }
+}
+
+/// Creates a client that uses `backend`. Only the timeouts, backoff and seed of `options` are
+/// used.
+pub fn with_backend(backend: Arc<dyn Backend>, options: Options) -> TxnClient {
+    let shared = Shared {
+        backend,
+        jitter: Mutex::new(ChaCha8Rng::seed_from_u64(options.seed)),
+        options,
+        background: Background::default(),
+        hints: Hints::default(),
+        history: HistoryCache::default(),
+    };
+    TxnClient {
+        shared: Arc::new(shared),
+        api: ApiVersion::default(),
+        lock_timeout: None,
+        omitted: Vec::new(),
+        disk_full: DiskFullOpt::NotAllowedOnFull,
     }
 }

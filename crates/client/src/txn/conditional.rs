@@ -83,33 +83,7 @@ impl TxnClient {
         checks: &[Check],
         writes: &[(Bytes, Option<Bytes>)],
     ) -> TxnResult<Conditional> {
-        Ok(self.write_or_report(checks, writes).await?.0)
-    }
-
-    /// Like [`Self::write_if`], and also returns what the failed checks have found.
-    ///
-    /// # Errors
-    /// Same as [`Self::write_if`].
-    #[doc(hidden)]
-    pub async fn write_or_report(
-        &self,
-        checks: &[Check],
-        writes: &[(Bytes, Option<Bytes>)],
-    ) -> TxnResult<(Conditional, Found)> {
-        if writes.is_empty() {
-            return Err(TxnError::InvalidArgument(
-                "a transaction needs a put or a delete".into(),
-            ));
-        }
-        let mut written = BTreeSet::new();
-        for (key, _) in writes {
-            if !written.insert(self.api.key(key)?) {
-                let message = format!("key \"{}\" is written twice", key.escape_ascii());
-                return Err(TxnError::InvalidArgument(message));
-            }
-        }
-        self.retry_conflicts(false, |txn| try_write(txn, checks, writes))
-            .await
+        Ok(write_or_report(self, checks, writes).await?.0)
     }
 
     /// Passes new transactions to `attempt` until one ends without a conflict, or time runs out.
@@ -138,6 +112,32 @@ impl TxnClient {
             }
         }
     }
+}
+
+/// Like [`TxnClient::write_if`], and also returns what the failed checks have found.
+///
+/// # Errors
+/// Same as [`TxnClient::write_if`].
+pub async fn write_or_report(
+    client: &TxnClient,
+    checks: &[Check],
+    writes: &[(Bytes, Option<Bytes>)],
+) -> TxnResult<(Conditional, Found)> {
+    if writes.is_empty() {
+        return Err(TxnError::InvalidArgument(
+            "a transaction needs a put or a delete".into(),
+        ));
+    }
+    let mut written = BTreeSet::new();
+    for (key, _) in writes {
+        if !written.insert(client.api.key(key)?) {
+            let message = format!("key \"{}\" is written twice", key.escape_ascii());
+            return Err(TxnError::InvalidArgument(message));
+        }
+    }
+    client
+        .retry_conflicts(false, |txn| try_write(txn, checks, writes))
+        .await
 }
 
 async fn try_write(

@@ -79,7 +79,6 @@ pub struct LockHolder {
 
 /// If `value` is a lock, returns the same lock after its expiry. A restore writes that instead of the
 /// original, so that the old holder does not get the lock back, and the next token is still higher.
-#[doc(hidden)]
 #[must_use]
 pub fn expired_lock(value: &[u8]) -> Option<String> {
     let mut lease = Lease::decode(value)?;

@@ -19,8 +19,7 @@ const READ_BYTES_MAX: usize = 4 << 20;
 /// renewal, because the user who lists the locks may lack the right to write.
 const ABANDONED_MS: i64 = 5000;
 
-/// The locks under a prefix at one timestamp. This is not a stable API.
-#[doc(hidden)]
+/// The locks under a prefix at one timestamp.
 #[derive(Debug, Default)]
 pub struct LockList {
     /// The live locks, by key.
@@ -34,67 +33,65 @@ pub struct LockList {
     pub is_cut: bool,
 }
 
-impl Snapshot {
-    /// Lists the locks whose keys start with `prefix`, and ignores other values.
-    ///
-    /// # Errors
-    /// Same as [`Self::scan`].
-    #[doc(hidden)]
-    pub async fn locks(&self, prefix: &[u8]) -> TxnResult<LockList> {
-        let (now, mut list, mut bytes) = (self.timestamp(), LockList::default(), 0);
-        let mut pages = self.pages(Scan::prefix(prefix))?;
-        while let Some(page) = pages.next().await? {
-            for (key, value) in page {
-                bytes += key.len() + value.len();
-                let Some(lease) = Lease::decode(&value) else {
-                    continue;
-                };
-                if lease.is_live(now) && !is_place(&key) {
-                    let left = lease.expires_in(now);
-                    list.expires_in = Some(list.expires_in.map_or(left, |first| first.min(left)));
-                    list.holders.push((key, lease.holder(now)));
-                } else if lease.expires_ms < now.physical - ABANDONED_MS
-                    && !lease.is_restored()
-                    && (lease.is_proven(&key) || is_place(&key))
-                {
-                    list.abandoned.push((key, lease.token));
-                }
-            }
-            list.is_cut = bytes > READ_BYTES_MAX;
-            if list.is_cut {
-                break;
+/// Lists the locks whose keys start with `prefix`, and ignores other values.
+///
+/// # Errors
+/// Same as [`Snapshot::scan`].
+pub async fn list_locks(snapshot: &Snapshot, prefix: &[u8]) -> TxnResult<LockList> {
+    let (now, mut list, mut bytes) = (snapshot.timestamp(), LockList::default(), 0);
+    let mut pages = snapshot.pages(Scan::prefix(prefix))?;
+    while let Some(page) = pages.next().await? {
+        for (key, value) in page {
+            bytes += key.len() + value.len();
+            let Some(lease) = Lease::decode(&value) else {
+                continue;
+            };
+            if lease.is_live(now) && !is_place(&key) {
+                let left = lease.expires_in(now);
+                list.expires_in = Some(list.expires_in.map_or(left, |first| first.min(left)));
+                list.holders.push((key, lease.holder(now)));
+            } else if lease.expires_ms < now.physical - ABANDONED_MS
+                && !lease.is_restored()
+                && (lease.is_proven(&key) || is_place(&key))
+            {
+                list.abandoned.push((key, lease.token));
             }
         }
-        Ok(list)
+        list.is_cut = bytes > READ_BYTES_MAX;
+        if list.is_cut {
+            break;
+        }
     }
+    Ok(list)
 }
 
-impl TxnClient {
-    /// Deletes the key of a lock if it still has this token, and has expired. If it is too early for that,
-    /// returns when to try again.
-    ///
-    /// # Errors
-    /// Same as [`Transaction::commit`].
-    #[doc(hidden)]
-    pub async fn delete_expired_lock(&self, key: &[u8], token: u64) -> TxnResult<Option<Duration>> {
-        let delete = |mut txn: Transaction| async move {
-            let now = txn.start_timestamp();
-            let stored = txn.get(key).await?.and_then(|value| Lease::decode(&value));
-            let Some(lease) = stored.filter(|it| it.token == token && !it.is_restored()) else {
-                return Ok(None);
-            };
-            if lease.is_live(now) {
-                return Ok(Some(lease.expires_in(now)));
-            }
-            // If a lock's key is deleted, its next holder gets the current timestamp as its token.
-            // After a restore from a cluster whose clock was ahead, that can be lower than the
-            // stored token. Tokens must rise, so the key stays in that case.
-            if token < now.version() {
-                txn.delete(key).await?;
-                txn.commit().await?;
-            }
-            Ok(None)
+/// Deletes the key of a lock if it still has this token, and has expired. If it is too early for that,
+/// returns when to try again.
+///
+/// # Errors
+/// Same as [`Transaction::commit`].
+pub async fn delete_expired_lock(
+    client: &TxnClient,
+    key: &[u8],
+    token: u64,
+) -> TxnResult<Option<Duration>> {
+    let delete = |mut txn: Transaction| async move {
+        let now = txn.start_timestamp();
+        let stored = txn.get(key).await?.and_then(|value| Lease::decode(&value));
+        let Some(lease) = stored.filter(|it| it.token == token && !it.is_restored()) else {
+            return Ok(None);
         };
-        self.retry_conflicts(false, delete).await
-    }
+        if lease.is_live(now) {
+            return Ok(Some(lease.expires_in(now)));
+        }
+        // If a lock's key is deleted, its next holder gets the current timestamp as its token.
+        // After a restore from a cluster whose clock was ahead, that can be lower than the
+        // stored token. Tokens must rise, so the key stays in that case.
+        if token < now.version() {
+            txn.delete(key).await?;
+            txn.commit().await?;
+        }
+        Ok(None)
+    };
+    client.retry_conflicts(false, delete).await
 }

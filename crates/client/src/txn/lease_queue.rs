@@ -100,7 +100,6 @@ impl TxnClient {
 
 /// The steps of [`TxnClient::acquire_lock_with`], for callers that act between them. This is not a stable
 /// API.
-#[doc(hidden)]
 pub struct LockWaiter<'a> {
     client: &'a TxnClient,
     change: Change<'a>,

@@ -13,56 +13,49 @@
 //!   so the simulator can run this code deterministically. Only `grpc` and `streams` use tokio.
 
 mod attempts;
-#[doc(hidden)]
-pub mod backend;
+pub(crate) mod backend;
 mod background;
-mod client;
+pub(crate) mod client;
 mod commit;
 mod commits;
-mod conditional;
+pub(crate) mod conditional;
 mod continuity;
 mod error;
-#[doc(hidden)]
-pub mod feed;
+pub(crate) mod feed;
 pub(crate) mod grpc;
 mod heartbeat;
 mod hints;
 mod history;
 mod keys;
-mod lease;
-mod lease_list;
-mod lease_queue;
+pub(crate) mod lease;
+pub(crate) mod lease_list;
+pub(crate) mod lease_queue;
 mod load;
 mod lock;
-#[doc(hidden)]
-pub mod moment;
+pub(crate) mod moment;
 mod options;
-#[doc(hidden)]
-pub mod past;
+pub(crate) mod past;
 mod pessimistic;
 mod resolve;
 mod retries;
 mod scan;
-#[doc(hidden)]
-pub mod selection;
+pub(crate) mod selection;
 mod snapshot;
 mod stuck;
 #[cfg(test)]
 mod tests;
 mod transaction;
 mod version;
-mod watch;
+pub(crate) mod watch;
 
 pub use client::TxnClient;
 pub use commits::{Commit, Commits};
 pub use conditional::{Check, Conditional};
 pub use error::{TxnError, TxnResult};
-pub use lease::{LockError, LockHolder, expired_lock};
-pub use lease_list::LockList;
-pub use lease_queue::{LockOptions, LockWaiter};
+pub use lease::{LockError, LockHolder};
+pub use lease_queue::LockOptions;
 pub use lock::Lock;
 pub use options::{ApiVersion, CommitMode, TxnOptions};
-#[doc(inline)]
 pub use past::{HistoryLimit, PastRead, Time};
 pub(crate) use retries::Retries;
 pub use scan::Pages;
@@ -70,4 +63,4 @@ pub use snapshot::{Item, Snapshot};
 pub use stuck::{Ending, Undecided};
 pub use transaction::Transaction;
 pub use version::{History, Version};
-pub use watch::{Watch, WatchEvent, WatchLimits, WatchOptions};
+pub use watch::{Watch, WatchEvent, WatchOptions};

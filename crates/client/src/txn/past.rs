@@ -1,5 +1,4 @@
-//! Decides whether transactional keys can be read as they were at an earlier time. The functions
-//! are public for backups, and are not a stable API.
+//! Decides whether transactional keys can be read as they were at an earlier time.
 //!
 //! A time is readable from the latest of these until now: the transaction safe point, the beginning
 //! of the record of erasures, the time from which the keyspace has had its name, and the last
@@ -121,65 +120,7 @@ impl PastRead {
     /// [`Refusal::Gone`](crate::Refusal::Gone) for one that is no longer intact, and
     /// [`TxnError::Unavailable`] if the cluster does not respond.
     pub async fn begin(client: &TxnClient, range: &Scan, time: Time) -> TxnResult<Self> {
-        Self::begin_since(client, range, time, 0).await
-    }
-
-    /// Like [`Self::begin`], but also refuses the times before the keyspace was created, at
-    /// `named_since`, instead of finding no keys.
-    ///
-    /// # Errors
-    /// Same as [`Self::begin`].
-    #[doc(hidden)]
-    pub async fn begin_since(
-        client: &TxnClient,
-        range: &Scan,
-        time: Time,
-        named_since: u64,
-    ) -> TxnResult<Self> {
-        Self::begin_keys(client, range, None, time, named_since).await
-    }
-
-    /// Like [`Self::begin_since`]. If only some `keys` of the range are read, ignores the erasures
-    /// between them.
-    ///
-    /// # Errors
-    /// Same as [`Self::begin`].
-    #[doc(hidden)]
-    pub async fn begin_keys(
-        client: &TxnClient,
-        range: &Scan,
-        keys: Option<&[Bytes]>,
-        time: Time,
-        mut named_since: u64,
-    ) -> TxnResult<Self> {
-        let range = client.api.feed_range(range)?;
-        if client
-            .api
-            .keyspace()
-            .is_some_and(|keyspace| keyspace != Keyspace::DEFAULT)
-        {
-            let history = Continuity::new(client).check(client, true).await?;
-            named_since = named_since.max(history.keyspace_since_ts);
-        }
-        let list = list_erasures(client, 0).await.map_err(txn_error)?;
-        let now = client.timestamp().await?;
-        let mut read = Self {
-            client: client.clone(),
-            range,
-            keys: keys.map(|keys| client.api.keys(keys)).transpose()?,
-            timestamp: time.resolve(now),
-            seen: list.last_number,
-            beginning: (now, HistoryLimit::Created),
-        };
-        read.beginning = first_readable(&list, |erasure| read.overlaps(erasure), named_since);
-        // The wait takes latches, which a refused time must not cost.
-        read.check(&list, named_since, now)?;
-        if list.erasures.iter().any(|erasure| read.overlaps(erasure)) {
-            await_erasures(client, &read.range)
-                .await
-                .map_err(txn_error)?;
-        }
-        Ok(read)
+        begin_read(client, range, None, time, 0).await
     }
 
     /// Returns the timestamp at which to read.
@@ -233,6 +174,49 @@ impl PastRead {
                 .as_ref()
                 .is_none_or(|keys| keys.iter().any(is_erased))
     }
+}
+
+/// Like [`PastRead::begin`], but also refuses the times before the keyspace was created, at
+/// `named_since`, instead of finding no keys. If only some `keys` of the range are read, ignores the
+/// erasures between them.
+///
+/// # Errors
+/// Same as [`PastRead::begin`].
+pub async fn begin_read(
+    client: &TxnClient,
+    range: &Scan,
+    keys: Option<&[Bytes]>,
+    time: Time,
+    mut named_since: u64,
+) -> TxnResult<PastRead> {
+    let range = client.api.feed_range(range)?;
+    if client
+        .api
+        .keyspace()
+        .is_some_and(|keyspace| keyspace != Keyspace::DEFAULT)
+    {
+        let history = Continuity::new(client).check(client, true).await?;
+        named_since = named_since.max(history.keyspace_since_ts);
+    }
+    let list = list_erasures(client, 0).await.map_err(txn_error)?;
+    let now = client.timestamp().await?;
+    let mut read = PastRead {
+        client: client.clone(),
+        range,
+        keys: keys.map(|keys| client.api.keys(keys)).transpose()?,
+        timestamp: time.resolve(now),
+        seen: list.last_number,
+        beginning: (now, HistoryLimit::Created),
+    };
+    read.beginning = first_readable(&list, |erasure| read.overlaps(erasure), named_since);
+    // The wait takes latches, which a refused time must not cost.
+    read.check(&list, named_since, now)?;
+    if list.erasures.iter().any(|erasure| read.overlaps(erasure)) {
+        await_erasures(client, &read.range)
+            .await
+            .map_err(txn_error)?;
+    }
+    Ok(read)
 }
 
 fn txn_error(error: FeedError) -> TxnError {

@@ -1,4 +1,4 @@
-//! The keys that a history lists, and that an undo, a backup or a restore covers. This is not a stable API.
+//! The keys that a history lists, and that an undo, a backup or a restore covers.
 //!
 //! A history prints a command that undoes its commits, and the user pastes it. If that command selected
 //! other keys than the history has shown, or reached another cluster, it would discard writes that the

@@ -4,6 +4,7 @@
 use super::backend::{Backend, BoxFuture, Failure, Position, Request, Response};
 use super::keys::encode;
 use super::*;
+use crate::internal::with_backend;
 use crate::{Options, Route, Timestamp};
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -74,7 +75,7 @@ fn scripted(replies: Vec<Reply>) -> (TxnClient, Arc<Script>) {
         seed: 1,
         ..Options::default()
     };
-    let client = TxnClient::with_backend(script.clone(), options);
+    let client = with_backend(script.clone(), options);
     (client, script)
 }
 

@@ -23,7 +23,7 @@ use bytes::Bytes;
 use http::request::Parts;
 use http::{HeaderMap, StatusCode};
 use maud::{Html, html};
-use strata_client::environment::HTTP_CLIENT;
+use strata_client::internal::HTTP_CLIENT;
 use tokio::sync::watch;
 use tokio::time::timeout;
 

@@ -7,8 +7,8 @@ use maud::{Html, html};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use serde::{Deserialize, Deserializer};
 use strata_client::Timestamp;
+use strata_client::internal::moment::Moment;
 use strata_client::txn::Time;
-use strata_client::txn::moment::Moment;
 use strata_keys::text::{abbreviated, printable, unescape};
 
 use crate::html::{BROWSER_URL, when};

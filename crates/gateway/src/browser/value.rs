@@ -1,7 +1,7 @@
 //! Formats values as indented JSON, as text, or in hexadecimal.
 
 use serde::de::IgnoredAny;
-use strata_client::txn::expired_lock;
+use strata_client::internal::expired_lock;
 
 /// Maximum size of the text with which the key browser shows a value. Longer text is truncated.
 const TEXT_BYTES_MAX: usize = 64 << 10;

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use serde::Serialize;
 use strata_client::Timestamp;
-use strata_client::txn::past::date;
-use strata_client::txn::selection::Selection;
+use strata_client::internal::past::date;
+use strata_client::internal::selection::Selection;
 use strata_client::txn::{Time, Version};
 
 use super::page::limit;

@@ -10,8 +10,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use strata_client::Scan;
-use strata_client::txn::moment::Moment;
-use strata_client::txn::{LockList, Time, Version};
+use strata_client::internal::moment::Moment;
+use strata_client::internal::{LockList, list_locks};
+use strata_client::txn::{Time, Version};
 use tokio::time::{Instant, sleep_until};
 
 use super::lock::Holder;
@@ -113,7 +114,11 @@ async fn read(call: &Call<'_>, prefix: &[u8], at: Option<Version>) -> Result<(Lo
     let read = async {
         let past = At(moment).begin(client, &range, None).await?;
         let snapshot = client.snapshot(past.timestamp());
-        let list = call.gateway.scans.run(snapshot.locks(prefix)).await??;
+        let list = call
+            .gateway
+            .scans
+            .run(list_locks(&snapshot, prefix))
+            .await??;
         past.confirm().await?;
         Result::<_>::Ok((list, snapshot.timestamp()))
     };

@@ -6,7 +6,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use strata_client::TxnClient;
-use strata_client::txn::{LockError, LockHolder, LockOptions, LockWaiter};
+use strata_client::internal::LockWaiter;
+use strata_client::txn::{LockError, LockHolder, LockOptions};
 use tokio::time::sleep;
 
 use super::wait::{Wait, deadline};

@@ -3,7 +3,8 @@
 use std::str::FromStr;
 
 use bytes::Bytes;
-use strata_client::txn::moment::Moment;
+use strata_client::internal::moment::Moment;
+use strata_client::internal::past::begin_read;
 use strata_client::txn::{History, PastRead, Snapshot, Time, Version};
 use strata_client::{Scan, TxnClient};
 
@@ -36,7 +37,7 @@ impl At {
         keys: Option<&[Bytes]>,
     ) -> Result<PastRead> {
         let time = self.convert(client).await?;
-        Ok(PastRead::begin_keys(client, range, keys, time, 0).await?)
+        Ok(begin_read(client, range, keys, time, 0).await?)
     }
 
     /// Converts the request's parameter `at` to the cluster's time. Fails if it is a version from

@@ -2,7 +2,7 @@
 
 use http::HeaderValue;
 use strata_client::Scan;
-use strata_client::txn::moment::Moment;
+use strata_client::internal::moment::Moment;
 
 use super::time::At;
 use super::{Call, content, only};

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use http::header::{IF_MATCH, IF_NONE_MATCH};
 use serde::Deserialize;
 use serde_json::json;
+use strata_client::internal::write_or_report;
 use strata_client::txn::{Check, Conditional, Version};
 use strata_client::{Timestamp, TxnClient};
 
@@ -177,7 +178,7 @@ async fn commit(
     for condition in conditions {
         checks.push(condition.into_check(&client).await?);
     }
-    let (outcome, mut found) = client.write_or_report(&checks, writes).await?;
+    let (outcome, mut found) = write_or_report(&client, &checks, writes).await?;
     match outcome {
         Conditional::Failed(failed) => {
             let mut current = Vec::new();

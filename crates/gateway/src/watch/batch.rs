@@ -12,7 +12,8 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::{FutureExt, TryStreamExt};
 use serde::Serialize;
-use strata_client::txn::{TxnResult, Version, Watch, WatchEvent, WatchLimits, WatchOptions};
+use strata_client::internal::{WatchLimits, watch_within};
+use strata_client::txn::{TxnResult, Version, Watch, WatchEvent, WatchOptions};
 use strata_client::{Scan, Timestamp, TxnClient, TxnError};
 use tokio::sync::{oneshot, watch};
 
@@ -175,9 +176,7 @@ impl Batches {
             first_round: Some(first_round),
         });
         let batches = Self {
-            events: client
-                .watch_within(range.clone(), options, Some(limits))
-                .await?,
+            events: watch_within(client, range.clone(), options, Some(limits)).await?,
             watches: watches.clone(),
             budget,
             buffer_bytes,

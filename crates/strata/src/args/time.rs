@@ -1,7 +1,7 @@
 //! The flag `--at`, and the errors for other flags that take a time.
 
 use clap::Args;
-pub use strata_client::txn::moment::Moment;
+pub use strata_client::internal::moment::Moment;
 use strata_gateway::parse_moment;
 
 const EXPECTED: &str = "expected a time such as -15m, 2026-05-04T12:30:00Z or 2026-05-04T14:30:00+02:00, or a cluster timestamp";

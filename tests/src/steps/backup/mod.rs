@@ -215,7 +215,7 @@ pub fn note_date() -> String {
     pause();
     let now = std::time::UNIX_EPOCH.elapsed().unwrap();
     pause();
-    strata_client::txn::past::date(now.as_millis() as i64)
+    strata_client::internal::past::date(now.as_millis() as i64)
 }
 
 /// Returns whether a write that is fenced by this token commits.

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use strata_client::txn::feed::Sink;
+use strata_client::internal::feed::Sink;
 use strata_proto::stratapb::FeedPage;
 use tokio::time::{Instant, sleep, timeout};
 

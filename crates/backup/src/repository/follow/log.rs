@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use strata_client::txn::feed::{FeedError, Round, Sink};
+use strata_client::internal::feed::{FeedError, Round, Sink};
 use strata_keys::ends_before;
 use strata_proto::PERMISSION_DENIED;
 use strata_proto::stratapb::{ArchiveHeader, FeedPage, FeedSpace, Version1Use};

@@ -23,7 +23,7 @@ use std::time::Duration;
 
 use strata_access::find_keyspace;
 use strata_client::RawClient;
-use strata_client::txn::feed::FeedError;
+use strata_client::internal::feed::FeedError;
 use strata_proto::stratapb::{ArchiveHeader, BackupReport, ClockReading, HistoryMark, Version1Use};
 use tokio::sync::{Mutex, Notify};
 use tokio::time::{Instant, sleep, timeout};

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use strata_client::Timestamp;
-use strata_client::txn::feed::{Feed, FeedOptions, Round, Sink};
-use strata_client::txn::moment::clock_readings;
+use strata_client::internal::feed::{Feed, FeedOptions, Round, Sink};
+use strata_client::internal::moment::clock_readings;
 use strata_proto::refusal::OTHER_CLUSTER;
 use strata_proto::stratapb::{
     ArchiveHeader, BackupReport, ClockReading, FeedChange, FeedPage, FeedPosition, HistoryMark,

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use strata_client::txn::feed::{FeedError, Round, Sink};
+use strata_client::internal::feed::{FeedError, Round, Sink};
 use strata_proto::stratapb::{
     ArchiveHeader, BackupReport, ClockReading, Erasure, FeedChange, FeedCursor, FeedPage,
     FeedPosition, FeedRange, HistoryMark, Role, User, Version1Use,

@@ -7,6 +7,7 @@ use strata_proto::metapb::Region;
 use strata_proto::stratapb::{ChangesResponse, ChangesResume, FeedCursor};
 
 use super::*;
+use crate::internal::with_backend;
 use crate::txn::backend::{Backend, BoxFuture, Failure, Position, Request, Response};
 use crate::{Options, Route};
 
@@ -139,7 +140,7 @@ impl Sink for Vec<FeedPage> {
 }
 
 fn feed_over(backend: Arc<SlowScans>) -> Feed {
-    let client = TxnClient::with_backend(backend, Options::default());
+    let client = with_backend(backend, Options::default());
     let position = FeedPosition {
         resolved_ts: 1,
         ..FeedPosition::default()

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::Scan;
+use crate::internal::with_backend;
 
 /// The value of both the lock timeout and the operation timeout, which the command line also sets
 /// to one value. It is deliberately not a multiple of a store's maximum wait for a lock.
@@ -110,7 +111,7 @@ async fn each_wait(until: Duration, check: impl Fn(TxnResult<()>, u64, Duration)
                 seed: 1,
                 ..Options::default()
             };
-            let client = TxnClient::with_backend(store.clone(), options).with_lock_timeout(TIMEOUT);
+            let client = with_backend(store.clone(), options).with_lock_timeout(TIMEOUT);
             let options = TxnOptions {
                 pessimistic: call == "pessimistic put",
                 attempts: 2,

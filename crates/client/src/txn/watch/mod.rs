@@ -103,8 +103,7 @@ pub enum WatchEvent {
     Stalled(String),
 }
 
-/// Lets many watches share a rate of rounds and a memory budget. This is not a stable API.
-#[doc(hidden)]
+/// Lets many watches share a rate of rounds and a memory budget.
 pub trait WatchLimits: Send + Sync {
     /// Waits until the watch may run another round.
     fn next_round(&mut self) -> BoxFuture<'_, ()>;
@@ -155,7 +154,7 @@ impl TxnClient {
     /// in the future or after `until`. The stream fails with `Refused` if it lacks a grant, falls
     /// more than `gc.life-time` behind, or its keyspace or cluster is deleted, replaced or reverted.
     pub async fn watch(&self, prefix: &[u8], options: WatchOptions) -> TxnResult<Watch> {
-        self.watch_within(Scan::prefix(prefix), options, None).await
+        watch_within(self, Scan::prefix(prefix), options, None).await
     }
 
     /// Watches the keys with start ≤ key < end. An empty `end` means no upper bound.
@@ -168,74 +167,72 @@ impl TxnClient {
         end: &[u8],
         options: WatchOptions,
     ) -> TxnResult<Watch> {
-        self.watch_within(Scan::range(start, end), options, None)
-            .await
+        watch_within(self, Scan::range(start, end), options, None).await
+    }
+}
+
+/// Like [`TxnClient::watch_range`], but within shared limits.
+pub async fn watch_within(
+    client: &TxnClient,
+    scan: Scan,
+    options: WatchOptions,
+    limits: Option<Box<dyn WatchLimits>>,
+) -> TxnResult<Watch> {
+    let mut attempts = Attempts::new(client);
+    // A new cluster takes a moment to reach its level.
+    while let Err(error) = list_erasures(client, u64::MAX).await {
+        match error {
+            FeedError::OldCluster => attempts.back_off(refusal(error)).await?,
+            _ => return Err(refusal(error)),
+        }
+    }
+    let now = client.timestamp().await?;
+    let since = options.since.unwrap_or(now);
+    let until_ts = options.until.map_or(u64::MAX, |until| until.version());
+    let invalid = |text: &str| Err(TxnError::InvalidArgument(text.into()));
+    if since.physical > now.physical + AHEAD_MS_MAX {
+        return invalid("the watch begins in the future: choose an earlier time");
+    }
+    if since.version() > until_ts {
+        return invalid("the watch ends before it begins: choose an earlier beginning");
     }
 
-    /// Like [`Self::watch_range`], but within shared limits.
-    #[doc(hidden)]
-    pub async fn watch_within(
-        &self,
-        scan: Scan,
-        options: WatchOptions,
-        limits: Option<Box<dyn WatchLimits>>,
-    ) -> TxnResult<Watch> {
-        let mut attempts = Attempts::new(self);
-        // A new cluster takes a moment to reach its level.
-        while let Err(error) = list_erasures(self, u64::MAX).await {
-            match error {
-                FeedError::OldCluster => attempts.back_off(refusal(error)).await?,
-                _ => return Err(refusal(error)),
-            }
-        }
-        let now = self.timestamp().await?;
-        let since = options.since.unwrap_or(now);
-        let until_ts = options.until.map_or(u64::MAX, |until| until.version());
-        let invalid = |text: &str| Err(TxnError::InvalidArgument(text.into()));
-        if since.physical > now.physical + AHEAD_MS_MAX {
-            return invalid("the watch begins in the future: choose an earlier time");
-        }
-        if since.version() > until_ts {
-            return invalid("the watch ends before it begins: choose an earlier beginning");
-        }
-
-        let range = self.api.feed_range(&scan)?;
-        let watcher = Watcher {
-            continuity: Continuity::begin(self, options.since).await?,
-            has_ended: false,
-            outlook: Outlook::Unknown,
-            held: HeldSurveys::default(),
-            client: self.clone(),
-            range,
-            interval: options.interval.min(JOURNAL_TIME / 2),
-            backlog: u64::MAX,
-            futile_passes: 0,
-            until_ts,
-            feed: None,
-            buffer: Buffer {
-                versions: BTreeMap::new(),
-                bytes: 0,
-                commits: 0,
-                bytes_max: options.buffer_bytes,
-                horizon: until_ts,
-                limits,
-            },
-            erasures: Vec::new(),
-            resolved_ts: since.version(),
-            owes_resolved: since.version() == until_ts,
-            paced_at: Duration::ZERO,
-            round_at: Duration::ZERO,
-            resolved_at: Duration::ZERO,
-            stalled_at: self.backend().now() + STALL_TIME,
-        };
-        await_erasures(self, &watcher.range)
-            .await
-            .map_err(refusal)?;
-        let events = stream::try_unfold(watcher, |mut watcher| async move {
-            Ok(watcher.next().await?.map(|event| (event, watcher)))
-        });
-        Ok(events.boxed())
-    }
+    let range = client.api.feed_range(&scan)?;
+    let watcher = Watcher {
+        continuity: Continuity::begin(client, options.since).await?,
+        has_ended: false,
+        outlook: Outlook::Unknown,
+        held: HeldSurveys::default(),
+        client: client.clone(),
+        range,
+        interval: options.interval.min(JOURNAL_TIME / 2),
+        backlog: u64::MAX,
+        futile_passes: 0,
+        until_ts,
+        feed: None,
+        buffer: Buffer {
+            versions: BTreeMap::new(),
+            bytes: 0,
+            commits: 0,
+            bytes_max: options.buffer_bytes,
+            horizon: until_ts,
+            limits,
+        },
+        erasures: Vec::new(),
+        resolved_ts: since.version(),
+        owes_resolved: since.version() == until_ts,
+        paced_at: Duration::ZERO,
+        round_at: Duration::ZERO,
+        resolved_at: Duration::ZERO,
+        stalled_at: client.backend().now() + STALL_TIME,
+    };
+    await_erasures(client, &watcher.range)
+        .await
+        .map_err(refusal)?;
+    let events = stream::try_unfold(watcher, |mut watcher| async move {
+        Ok(watcher.next().await?.map(|event| (event, watcher)))
+    });
+    Ok(events.boxed())
 }
 
 /// The state in which the last round has left the watch. It decides when the next round runs.

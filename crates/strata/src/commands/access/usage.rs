@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 use strata_access::{find_scope, scope_name};
+use strata_client::internal::usage_report;
 use strata_diagnosis::findings::describe_old_versions;
 use strata_proto::stratapb::change_access_request::Change;
 use strata_proto::stratapb::{AccessPolicy, ChangeQuota, ScopeReport, UsageReport, UsageScope};
@@ -30,7 +31,7 @@ pub async fn run(global: &Global, args: UsageArgs) -> Outcome {
         let found = find_scope(&policy, &name, prefix);
         scope = Some(found.map_err(Failure::error)?);
     }
-    print(global, &client.admin().usage_report(scope).await?)
+    print(global, &usage_report(&client.admin(), scope).await?)
 }
 
 /// Runs a subcommand of `strata quota`.
@@ -39,7 +40,7 @@ pub async fn quota(global: &Global, command: QuotaCommand) -> Outcome {
         QuotaCommand::Set { size, scope } => (scope, Some(size)),
         QuotaCommand::Remove(scope) => (scope, None),
         QuotaCommand::List => {
-            let mut usage = connect(global).await?.admin().usage_report(None).await?;
+            let mut usage = usage_report(&connect(global).await?.admin(), None).await?;
             usage.scopes.retain(|row| row.quota_bytes.is_some());
             return print(global, &usage);
         }

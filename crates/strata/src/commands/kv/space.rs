@@ -8,7 +8,7 @@ use bytes::Bytes;
 use std::cell::OnceCell;
 use std::time::Duration;
 use strata_access::{DEFAULT_KEYSPACE, KEYSPACE_ID_MAX};
-use strata_client::txn::past::{PastRead, created};
+use strata_client::internal::past::{begin_read, created};
 use strata_client::txn::{Snapshot, TxnResult};
 use strata_client::{Keyspace, RawClient, Scan, Transaction, TxnClient, TxnError};
 use strata_proto::PERMISSION_DENIED;
@@ -96,7 +96,7 @@ impl Connection<'_> {
             None => 0,
         };
         let time = connect::time_of(self.global, moment).await?;
-        let past = PastRead::begin_since(self.txn(), range, time, since).await?;
+        let past = begin_read(self.txn(), range, None, time, since).await?;
         let result = read(self.txn().snapshot(past.timestamp())).await;
         // A store refuses the read if garbage collection has overtaken it.
         if matches!(result, Ok(_) | Err(TxnError::Refused(_))) {

@@ -10,7 +10,8 @@ use nix::sys::prctl::set_child_subreaper;
 use nix::sys::signal::Signal;
 use nix::unistd::{getpgrp, tcgetpgrp};
 use strata_client::TxnClient;
-use strata_client::txn::{LockError, LockOptions, LockWaiter};
+use strata_client::internal::LockWaiter;
+use strata_client::txn::{LockError, LockOptions};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use strata_client::Timestamp;
-use strata_client::txn::past::date;
-use strata_client::txn::selection::Selection;
+use strata_client::internal::past::date;
+use strata_client::internal::selection::Selection;
 use strata_client::txn::{Commit, Commits, History, Time, Version};
 use strata_keys::text::abbreviated;
 

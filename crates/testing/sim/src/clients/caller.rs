@@ -13,7 +13,8 @@ use futures::future::{Either, select};
 use rand::RngExt;
 use rand::seq::{IndexedRandom, SliceRandom};
 use strata_client::clerk::Clerk;
-use strata_client::simulation::keyspace;
+use strata_client::internal::execute;
+use strata_client::internal::simulation::keyspace;
 use strata_client::{Error, Options, RawClient, Result, Scan};
 use strata_keys::{PREFIX_BYTES, split_keyspace};
 use strata_proto::metapb::Region;
@@ -308,7 +309,7 @@ async fn call_clerk(
         panic!("{operation:?} is not a session operation");
     };
     let body = commands.remove(0).body.expect("a command has a body");
-    let response = clerk.execute(&compared_form(space, key), body).await?;
+    let response = execute(clerk, &compared_form(space, key), body).await?;
     Ok(match response.outcome {
         Some(session_answer::Outcome::CompareAndSwap(verdict)) => {
             swapped(verdict.succeeded, verdict.previous)

@@ -4,7 +4,7 @@
 //! region 1 is unavailable. A node therefore returns the newest metadata of any replica. It names
 //! the leader that its own replica knows, so a node that is cut off misdirects its clients.
 
-use strata_client::environment::{Request, Response};
+use strata_client::internal::simulation::{Request, Response};
 use strata_keys::range_contains;
 use strata_proto::metapb::{Peer, Region, Store};
 use strata_proto::pdpb::{

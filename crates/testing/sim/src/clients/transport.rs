@@ -9,8 +9,9 @@ use std::time::Duration;
 use futures::channel::oneshot;
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, TryFutureExt, stream};
-use strata_client::environment::{Lost, Reply, Request, Requests, Response, Responses, Simulator};
-use strata_client::simulation::connect;
+use strata_client::internal::simulation::{
+    Lost, Reply, Request, Requests, Response, Responses, Simulator, connect,
+};
 use strata_client::{Options, RawClient};
 use strata_proto::kvrpcpb::Context;
 use strata_proto::tikvpb::batch_commands_request::request::Cmd as Command;

@@ -1,6 +1,6 @@
 //! Converts between the client's messages and the stores' requests and results, as the server does.
 
-use strata_client::environment::{Request, Response};
+use strata_client::internal::simulation::{Request, Response};
 use strata_proto::errorpb;
 use strata_proto::kvrpcpb::{self, KvPair};
 use strata_proto::metapb::Region;

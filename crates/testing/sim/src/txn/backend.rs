@@ -11,8 +11,8 @@ use futures::future::{BoxFuture, join};
 use parking_lot::Mutex;
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
+use strata_client::internal::backend::{Backend, Failure, Position, Request, Response};
 use strata_client::txn::ApiVersion;
-use strata_client::txn::backend::{Backend, Failure, Position, Request, Response};
 use strata_client::{Options, Route};
 use strata_proto::stratapb::{
     ChangesRequest, ChangesResponse, ErasRequest, ErasResponse, ErasureList, HistoryRequest,

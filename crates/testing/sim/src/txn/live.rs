@@ -11,7 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use strata_client::txn::backend::Request;
+use strata_client::internal::backend::Request;
 use strata_proto::stratapb::LockRecord;
 use strata_txn::Timestamp;
 

@@ -10,9 +10,10 @@ use futures::{FutureExt, StreamExt, TryFutureExt, stream};
 use rand::seq::SliceRandom;
 use rand_chacha::ChaCha8Rng;
 use strata_client::Options;
-use strata_client::environment::{Lost, Reply, Request, Requests, Response, Responses, Simulator};
-use strata_client::simulation::txn_backend;
-use strata_client::txn::backend::{Backend, Request as Command, Response as Output};
+use strata_client::internal::backend::{Backend, Request as Command, Response as Output};
+use strata_client::internal::simulation::{
+    Lost, Reply, Request, Requests, Response, Responses, Simulator, txn_backend,
+};
 use strata_control::{Origin, SystemCall, calls, response};
 use strata_proto::errorpb;
 use strata_proto::pdpb::{GetMembersResponse, Member, TsoResponse};

@@ -13,8 +13,9 @@ use futures::future::{Either, select};
 use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
+use strata_client::internal::with_backend;
 use strata_client::txn::{CommitMode, TxnResult};
-use strata_client::{Options, TxnClient, TxnError, TxnOptions};
+use strata_client::{Options, TxnError, TxnOptions};
 
 use super::backend::{ATTEMPT_TIMEOUT, SimBackend};
 use super::session::{Recorder, Session};
@@ -67,7 +68,7 @@ impl Cluster {
         };
         let backend = Arc::new(SimBackend::new(self, port.clone(), api, options.clone()));
         let recorder = Recorder {
-            client: TxnClient::with_backend(backend.clone(), options).with_api_version(api),
+            client: with_backend(backend.clone(), options).with_api_version(api),
             port,
             journal: txn.journal.clone(),
             space,

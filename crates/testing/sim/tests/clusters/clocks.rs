@@ -5,7 +5,7 @@ use std::time::Duration;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
-use strata_client::txn::moment::Moment;
+use strata_client::internal::moment::Moment;
 use strata_client::txn::{Check, Conditional, LockError};
 use strata_client::{Timestamp, TxnClient};
 use strata_mutator::by_tier;

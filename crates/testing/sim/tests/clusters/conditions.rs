@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::{join_all, select};
-use strata_client::txn::backend::{Position, Request, Response};
+use strata_client::internal::backend::{Position, Request, Response};
 use strata_client::txn::{Check, Conditional};
 use strata_keys::memcomparable::encode;
 use strata_mutator::by_tier;

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::TryStreamExt;
-use strata_client::txn::backend::{Backend, Position, Request};
-use strata_client::txn::feed::{FeedRange, FeedSpace};
+use strata_client::internal::backend::{Backend, Position, Request};
+use strata_client::internal::feed::{FeedRange, FeedSpace};
 use strata_client::txn::{PastRead, Time, TxnResult, WatchEvent, WatchOptions};
 use strata_client::{Route, Scan};
 use strata_keys::memcomparable;

@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
-use strata_client::txn::backend::{Position, Request};
+use strata_client::internal::backend::{Position, Request};
 use strata_client::txn::{Commits, HistoryLimit, Time, TxnResult};
 use strata_client::{Timestamp, TxnError};
 use strata_keys::memcomparable;

@@ -7,7 +7,8 @@ use std::time::Duration;
 use futures::TryStreamExt;
 use futures::future::{BoxFuture, join, join_all};
 use strata_client::Scan;
-use strata_client::txn::{TxnResult, WatchEvent, WatchLimits, WatchOptions};
+use strata_client::internal::{WatchLimits, watch_within};
+use strata_client::txn::{TxnResult, WatchEvent, WatchOptions};
 
 use crate::common::SECOND;
 use crate::common::feed::{OWN, calm};
@@ -41,8 +42,12 @@ fn idle_watches_of_older_stores_poll_like_one_and_all_notice_a_commit() {
         let mut watches = Vec::new();
         for _ in 0..20 {
             let limits = Box::new(Turns(turns.clone()));
-            let watch =
-                client.watch_within(Scan::prefix(OWN), WatchOptions::default(), Some(limits));
+            let watch = watch_within(
+                &client,
+                Scan::prefix(OWN),
+                WatchOptions::default(),
+                Some(limits),
+            );
             let mut events = watch.await.unwrap();
             watches.push(async move {
                 while !matches!(

@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use futures::future::{join, join_all, select};
 use parking_lot::Mutex;
-use strata_client::txn::backend::Backend;
-use strata_client::txn::{LockError, LockOptions, expired_lock};
+use strata_client::internal::backend::Backend;
+use strata_client::internal::{delete_expired_lock, expired_lock, list_locks};
+use strata_client::txn::{LockError, LockOptions};
 use strata_client::{Scan, TxnClient};
 use strata_mutator::by_tier;
 use strata_sim::{Cluster, FaultKind, Faults};
@@ -298,7 +299,7 @@ fn list_names_live_holders_and_offers_only_proven_locks_for_deletion() {
         let key = |name: &str| format!("{OWN}{name}").into_bytes();
         let list = async || {
             let snapshot = client.snapshot(client.timestamp().await.unwrap());
-            snapshot.locks(KEY).await.unwrap()
+            list_locks(&snapshot, KEY).await.unwrap()
         };
         let (ttl, valued) = (
             3 * SECOND,
@@ -320,7 +321,7 @@ fn list_names_live_holders_and_offers_only_proven_locks_for_deletion() {
         let early = list().await;
         assert_eq!(early.holders[0].1.value.as_deref(), Some("v"));
         assert!(early.abandoned.is_empty() && early.expires_in.unwrap() <= 5 * SECOND);
-        let again = client.delete_expired_lock(&live, live_token).await;
+        let again = delete_expired_lock(client, &live, live_token).await;
         assert!(again.unwrap().unwrap() > HOUR / 2);
 
         scene.clock.sleep(11 * SECOND).await;
@@ -328,10 +329,10 @@ fn list_names_live_holders_and_offers_only_proven_locks_for_deletion() {
         assert_eq!(Vec::from_iter(late.holders.iter().map(|it| &it.0)), [&live]);
         assert_eq!(late.abandoned, [(dead.clone().into(), token)]);
         for (key, token) in [(&dead, token - 1), (&key("other"), token)] {
-            assert_eq!(client.delete_expired_lock(key, token).await, Ok(None));
+            assert_eq!(delete_expired_lock(client, key, token).await, Ok(None));
         }
         assert_eq!(scene.keys().await, 6);
-        assert_eq!(client.delete_expired_lock(&dead, token).await, Ok(None));
+        assert_eq!(delete_expired_lock(client, &dead, token).await, Ok(None));
         assert_eq!(scene.keys().await, 5);
         assert!(client.acquire_lock(&dead, "d", ttl).await.unwrap() > token);
     });
@@ -362,9 +363,9 @@ fn lock_that_a_restore_has_written_is_not_deleted() {
         txn.put(KEY, record.unwrap()).await.unwrap();
         txn.commit().await.unwrap();
         let snapshot = client.snapshot(client.timestamp().await.unwrap());
-        assert_eq!(snapshot.locks(KEY).await.unwrap().abandoned, []);
+        assert_eq!(list_locks(&snapshot, KEY).await.unwrap().abandoned, []);
         assert_eq!(
-            client.delete_expired_lock(KEY, token.unwrap()).await,
+            delete_expired_lock(client, KEY, token.unwrap()).await,
             Ok(None)
         );
         assert_eq!(scene.keys().await, 1);
@@ -380,7 +381,7 @@ fn restored_lock_whose_token_is_ahead_of_the_clock_is_not_deleted() {
         let record = format!(r#"{{"owner":"a","token":"{ahead}","expires_ms":1}}"#);
         txn.put(KEY, record).await.unwrap();
         txn.commit().await.unwrap();
-        assert_eq!(client.delete_expired_lock(KEY, ahead).await, Ok(None));
+        assert_eq!(delete_expired_lock(client, KEY, ahead).await, Ok(None));
         assert_eq!(scene.acquire(0, SECOND).await, Ok(ahead + 1));
     });
 }

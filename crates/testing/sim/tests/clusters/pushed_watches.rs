@@ -7,8 +7,9 @@ use std::time::Duration;
 use futures::TryStreamExt;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
-use strata_client::txn::backend::Backend;
-use strata_client::txn::{TxnResult, WatchEvent, WatchLimits, WatchOptions};
+use strata_client::internal::backend::Backend;
+use strata_client::internal::{WatchLimits, watch_within};
+use strata_client::txn::{TxnResult, WatchEvent, WatchOptions};
 use strata_client::{Scan, TxnClient};
 use strata_keys::memcomparable;
 use strata_sim::{CallOptions, Cluster, Crash};
@@ -74,7 +75,7 @@ impl Scene {
             let (client, clock, seen) = (client.clone(), backend.clone(), seen.clone());
             backend.spawn(Box::pin(async move {
                 let (range, limits) = (Scan::prefix(key(number)), Box::new(Patient(seen.clone())));
-                let watch = client.watch_within(range, WatchOptions::default(), Some(limits));
+                let watch = watch_within(&client, range, WatchOptions::default(), Some(limits));
                 let mut events = watch.await.unwrap();
                 while let Some(event) = events.try_next().await.unwrap() {
                     if matches!(event, WatchEvent::Put { .. }) {

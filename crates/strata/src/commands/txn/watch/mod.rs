@@ -7,7 +7,7 @@ use std::io::IsTerminal;
 use bytes::Bytes;
 use futures::TryStreamExt;
 use serde_json::json;
-use strata_client::txn::moment::LOCAL_CLOCK;
+use strata_client::internal::moment::LOCAL_CLOCK;
 use strata_client::txn::{Version, WatchEvent, WatchOptions};
 use strata_client::{Timestamp, TxnClient, TxnError};
 use strata_proto::PERMISSION_DENIED;

@@ -11,6 +11,7 @@ use futures::future::{Either, select};
 use parking_lot::Mutex;
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
+use strata_client::internal::delete_expired_lock;
 use strata_client::txn::{Check, Conditional, LockError, LockOptions, TxnResult};
 use strata_client::{TxnClient, TxnError};
 
@@ -124,7 +125,7 @@ impl Actor {
                 // Act as the node that has served this lock, which tries to delete its key once the
                 // lock has expired.
                 (40.., Some(token)) => {
-                    let _ = self.client.delete_expired_lock(&lock, token).await;
+                    let _ = delete_expired_lock(&self.client, &lock, token).await;
                 }
                 (0..10, _) | (_, None) => {
                     last_token = self.acquire(&lock, owner).await.or(last_token);
@@ -148,9 +149,9 @@ impl Actor {
                 // The holder freezes until about when its lock expires. Its node then tries to
                 // delete the lock's key.
                 (23, Some(token)) => {
-                    if let Ok(Some(left)) = self.client.delete_expired_lock(&lock, token).await {
+                    if let Ok(Some(left)) = delete_expired_lock(&self.client, &lock, token).await {
                         self.port.sleep(left).await;
-                        let _ = self.client.delete_expired_lock(&lock, token).await;
+                        let _ = delete_expired_lock(&self.client, &lock, token).await;
                     }
                 }
                 (_, Some(token)) => {

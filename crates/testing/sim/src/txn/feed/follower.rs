@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rand::RngExt;
-use strata_client::txn::feed::{
+use strata_client::internal::feed::{
     Erasure, Feed, FeedError, FeedOptions, FeedPage, FeedPosition, FeedRange, FeedSpace, Round,
     Sink,
 };

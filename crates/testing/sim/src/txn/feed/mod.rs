@@ -21,9 +21,9 @@ use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use serde::{Deserialize, Serialize};
 use strata_client::TxnClient;
+use strata_client::internal::backend::Backend;
+use strata_client::internal::feed::{FeedPage, FeedSpace, Round};
 use strata_client::txn::ApiVersion;
-use strata_client::txn::backend::Backend;
-use strata_client::txn::feed::{FeedPage, FeedSpace, Round};
 use strata_keys::{Mode, memcomparable};
 use strata_storage::{Cf, Change, WriteBatch, keys};
 

@@ -9,7 +9,8 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use futures::{StreamExt, stream};
 use parking_lot::Mutex;
-use strata_client::txn::{TxnResult, WatchEvent, WatchLimits, WatchOptions};
+use strata_client::internal::{WatchLimits, watch_within};
+use strata_client::txn::{TxnResult, WatchEvent, WatchOptions};
 use strata_client::{Scan, Timestamp};
 
 use super::{Actor, ERASABLE};
@@ -76,10 +77,7 @@ pub(super) async fn watch(actor: Actor) -> Result<(), String> {
             journal: actor.journal.clone(),
         });
         let range = Scan::prefix(prefix());
-        let events = actor
-            .client
-            .watch_within(range, options, Some(limits))
-            .await;
+        let events = watch_within(&actor.client, range, options, Some(limits)).await;
         let mut events = events.unwrap_or_else(|_| stream::empty().boxed());
         while !actor.model().is_finished
             && let Some(Ok(event)) = events.next().await

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures::{StreamExt, stream};
 use rand::RngExt;
 use strata_client::Timestamp;
-use strata_client::txn::feed::FeedSpace;
+use strata_client::internal::feed::FeedSpace;
 use strata_client::txn::{ApiVersion, WatchEvent, WatchOptions};
 use strata_keys::range_contains;
 

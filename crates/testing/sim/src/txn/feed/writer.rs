@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use rand::RngExt;
 use rand::seq::IndexedRandom;
-use strata_client::txn::feed::FeedSpace;
+use strata_client::internal::feed::FeedSpace;
 use strata_keys::{Mode, memcomparable};
 use strata_proto::stratapb::data_command::Body;
 use strata_proto::stratapb::{DataCommand, DeleteRangeCommand, Mutation, RawSpace, WriteCommand};

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use strata_client::Route;
-use strata_client::txn::backend::{Failure, Request, Response};
+use strata_client::internal::backend::{Failure, Request, Response};
 use strata_proto::kvrpcpb::prewrite_request::PessimisticAction;
 use strata_proto::kvrpcpb::{BatchRollbackRequest, CleanupRequest, PessimisticLockResponse};
 

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use rand::RngExt;
-use strata_client::txn::backend::{Backend, Request, Response};
+use strata_client::internal::backend::{Backend, Request, Response};
 use strata_proto::kvrpcpb::{
     CheckSecondaryLocksRequest, LockInfo, PessimisticRollbackRequest, ResolveLockRequest,
     ScanLockRequest, TxnInfo,

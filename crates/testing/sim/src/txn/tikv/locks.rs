@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rand::RngExt;
-use strata_client::txn::backend::{Backend, Request, Response};
+use strata_client::internal::backend::{Backend, Request, Response};
 use strata_proto::kvrpcpb::{LockInfo, Mutation, Op, PessimisticLockRequest, ResolveLockRequest};
 
 use super::{has_expired, keys_in};

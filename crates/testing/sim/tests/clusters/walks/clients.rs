@@ -18,9 +18,10 @@ use futures::future::{BoxFuture, select};
 use strata_checker::txn_history::{
     Anomaly, Change, Outcome, Read, TxnHistory, TxnRecord, Write, check_timestamps,
 };
+use strata_client::internal::backend::{Backend, Failure, Position, Request, Response};
+use strata_client::internal::with_backend;
 use strata_client::txn::CommitMode;
-use strata_client::txn::backend::{Backend, Failure, Position, Request, Response};
-use strata_client::{Options, Route, TxnClient, TxnOptions};
+use strata_client::{Options, Route, TxnOptions};
 use strata_keys::memcomparable::encode;
 use strata_proto::kvrpcpb::{Context, GetRequest, ResolveLockRequest};
 use strata_sim::swarm::{self, Plan};
@@ -115,7 +116,7 @@ impl Clients {
         let pairs = Vec::from_iter(pairs.map(|(key, value)| (bytes(key), bytes(value))));
         let puts = pairs.clone();
         self.last_start_ts = cluster.run_client(async move {
-            let client = TxnClient::with_backend(process, Options::default());
+            let client = with_backend(process, Options::default());
             let options = TxnOptions::optimistic().with_commit_mode(CommitMode::TwoPhase);
             let mut txn = client.begin_with(options).await.unwrap();
             let start_ts = txn.start_timestamp().version();
@@ -143,7 +144,7 @@ impl Clients {
 
     fn get(&mut self, cluster: &mut Cluster, process: Arc<Process>, key: Bytes) {
         let (read_ts, read) = cluster.run_client(async move {
-            let client = TxnClient::with_backend(process, Options::default());
+            let client = with_backend(process, Options::default());
             let timestamp = client.timestamp().await.unwrap();
             let read = Read {
                 value: client.snapshot(timestamp).get(&key).await.unwrap(),
