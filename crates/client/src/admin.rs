@@ -264,7 +264,7 @@ impl Admin {
     /// reachable node knows the decision.
     ///
     /// # Errors
-    /// [`Error::Refused`] if the other mode was already chosen or a node runs an older version.
+    /// [`Error::Refused`] if the other mode was already chosen.
     /// [`Error::Exhausted`] if no decision is made in time; the request may still take effect
     /// later.
     pub async fn set_api_v1(&self, api_v1: stratapb::Version1Use) -> Result<()> {
@@ -351,8 +351,7 @@ impl Admin {
     /// Returns the scheduling state: the stores, the running operators, and the remaining moves.
     ///
     /// # Errors
-    /// [`Error::Refused`] if the node runs an older version, and [`Error::Exhausted`] if no node
-    /// responds in time.
+    /// [`Error::Exhausted`] if no node responds in time.
     pub async fn scheduling(&self) -> Result<stratapb::SchedulingResponse> {
         let request = stratapb::SchedulingRequest {};
         self.call_any_node(request, Client::scheduling).await
@@ -386,8 +385,8 @@ impl Admin {
     /// file, and returns the last progress report, which describes any damage.
     ///
     /// # Errors
-    /// [`Error::NotFound`] if the store is unknown, [`Error::Refused`] if it runs an older version,
-    /// and [`Error::Exhausted`] if it does not respond or cannot read a file.
+    /// [`Error::NotFound`] if the store is unknown, and [`Error::Exhausted`] if it does not
+    /// respond or cannot read a file.
     pub async fn verify_store(
         &self,
         store_id: u64,

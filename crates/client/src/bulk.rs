@@ -39,7 +39,7 @@ impl RawClient {
     /// bounds must be encoded like region boundaries. An empty `end` means no upper bound.
     ///
     /// # Errors
-    /// Same as [`Self::scan`], plus [`Error::Refused`] if the node runs an older version.
+    /// Same as [`Self::scan`].
     pub async fn dump(&self, space: RawSpace, start: &Bytes, end: &Bytes) -> Result<DumpPage> {
         let send = |call: Call| {
             let request = DumpRequest {
@@ -96,7 +96,7 @@ impl RawClient {
     /// include their prefix.
     ///
     /// # Errors
-    /// Same as [`Self::put`], plus [`Error::Refused`] if any node does not support this call yet.
+    /// Same as [`Self::put`].
     pub async fn load(&self, space: RawSpace, pairs: Vec<StoredPair>) -> Result<()> {
         let send: SendPart<Routed, LoadResponse> =
             Arc::new(move |call: Call, part: Vec<Routed>| {

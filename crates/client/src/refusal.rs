@@ -143,10 +143,6 @@ mod tests {
             oldest_ts: 2,
         };
         assert_eq!(of(&too_old.to_string()), Some(Refusal::Gone));
-        assert_eq!(
-            of(&FeedError::OldCluster.to_string()),
-            Some(Refusal::OldCluster)
-        );
         let missing = TxnError::from(Error::NotFound("keyspace \"a\"".into()));
         assert_eq!(missing.refusal(), Some(Refusal::NoKeyspace));
         assert_eq!(TxnError::Unknown(PERMISSION_DENIED.into()).refusal(), None);

@@ -36,8 +36,7 @@ impl Admin {
     /// * [`Error::Unknown`] if a removal finds nothing to remove after the response to an earlier
     ///   attempt was lost. That attempt may have succeeded.
     /// * [`Error::Refused`] if the change is not possible.
-    /// * [`Error::Exhausted`] if no node responds in time, or a node has yet to be upgraded. The
-    ///   change may still take effect.
+    /// * [`Error::Exhausted`] if no node responds in time. The change may still take effect.
     pub async fn change_access(&self, change: Change) -> Result<ChangeAccessResponse> {
         let is_removal = matches!(
             change,
@@ -74,8 +73,8 @@ impl Admin {
     /// control state of each store.
     ///
     /// # Errors
-    /// [`Error::Refused`] if the caller is not an administrator or the node runs an older version,
-    /// and [`Error::Exhausted`] if no node responds in time.
+    /// [`Error::Refused`] if the caller is not an administrator, and [`Error::Exhausted`] if no node
+    /// responds in time.
     pub async fn access(&self, with_stores: bool) -> Result<GetAccessResponse> {
         let request = GetAccessRequest { with_stores };
         self.call_any_node_within(

@@ -10,7 +10,6 @@ impl Admin {
     /// receives only the parts that it may read.
     ///
     /// # Errors
-    /// [`Error::Refused`](crate::Error::Refused) if the node runs an older version, and
     /// [`Error::Exhausted`](crate::Error::Exhausted) if no node responds in time.
     pub async fn erasures(&self, after_number: u64) -> Result<ErasureList> {
         let request = ErasuresRequest { after_number };

@@ -10,9 +10,8 @@ impl Admin {
     /// A client receives only the scopes that it may read.
     ///
     /// # Errors
-    /// [`Error::Refused`](crate::Error::Refused) if the caller may not read the scope or a node
-    /// runs an older version, and [`Error::Exhausted`](crate::Error::Exhausted) if no node responds
-    /// in time.
+    /// [`Error::Refused`](crate::Error::Refused) if the caller may not read the scope, and
+    /// [`Error::Exhausted`](crate::Error::Exhausted) if no node responds in time.
     pub async fn usage(&self, scope: Option<UsageScope>) -> Result<ClusterUsage> {
         let report = usage_report(self, scope).await?;
         let scopes = report.scopes.into_iter().map(|row| ScopeUsage {

@@ -23,8 +23,7 @@ impl Admin {
     /// The replicas agree if the result has no `mismatch`, and each of them has a `crc64`.
     ///
     /// # Errors
-    /// [`Error::NotFound`](crate::Error::NotFound) if the region is unknown,
-    /// [`Error::Refused`](crate::Error::Refused) if the node runs an older version, and
+    /// [`Error::NotFound`](crate::Error::NotFound) if the region is unknown, and
     /// [`Error::Exhausted`](crate::Error::Exhausted) if the region or the scheduler is unavailable.
     pub async fn verify_region(
         &self,

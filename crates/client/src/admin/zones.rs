@@ -9,7 +9,6 @@ impl Admin {
     /// Returns what the cluster survives, and the state of its links.
     ///
     /// # Errors
-    /// [`Error::Refused`](crate::Error::Refused) if a node runs an older version, and
     /// [`Error::Exhausted`](crate::Error::Exhausted) if no node responds in time.
     pub async fn topology(&self) -> Result<Topology> {
         self.call_any_node(TopologyRequest {}, Client::get_topology)
@@ -19,7 +18,7 @@ impl Admin {
     /// Keeps leaders in the first of these zones that can serve. An empty list ends the preference.
     ///
     /// # Errors
-    /// As for [`Admin::topology`]. A zone without a store is refused too.
+    /// As for [`Admin::topology`]. A zone without a store is refused.
     pub async fn set_leader_zones(&self, zones: &[String]) -> Result<()> {
         let request = LeaderZones {
             zones: zones.to_vec(),

@@ -60,7 +60,7 @@ pub trait Backend: Send + Sync {
         no_feed()
     }
 
-    /// Lists the erasures after a number. An older cluster returns the default list.
+    /// Lists the erasures after a number.
     fn erasures(
         &self,
         _after_number: u64,

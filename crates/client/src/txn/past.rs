@@ -5,13 +5,13 @@
 //! erasure that overlaps the keys.
 
 use super::continuity::Continuity;
-use super::feed::{FeedError, FeedRange, FeedSpace, await_erasures, list_erasures};
+use super::feed::{FeedRange, FeedSpace, await_erasures, list_erasures};
 use super::{TxnClient, TxnError, TxnResult};
 use crate::{Keyspace, Scan, Timestamp};
 use bytes::Bytes;
 use std::time::Duration;
 use strata_proto::keyspacepb::KeyspaceMeta;
-use strata_proto::refusal::{ERASED, NEEDS_LEVEL, UNREADABLE_TIME};
+use strata_proto::refusal::{ERASED, UNREADABLE_TIME};
 use strata_proto::stratapb::{Erasure, ErasureList};
 
 /// A time in a cluster's history.
@@ -135,9 +135,7 @@ impl PastRead {
     /// A refusal with [`Refusal::Gone`](crate::Refusal::Gone) if an erasure or garbage collection may
     /// have changed the result, and [`TxnError::Unavailable`] if the cluster does not respond.
     pub async fn confirm(self) -> TxnResult<()> {
-        let new = list_erasures(&self.client, self.seen)
-            .await
-            .map_err(txn_error)?;
+        let new = list_erasures(&self.client, self.seen).await?;
         // An erasure may get its timestamp before the requested time, but its record only now.
         let is_torn = new.pruned_number > self.seen
             || new.erasures.iter().any(|erasure| self.overlaps(erasure));
@@ -198,7 +196,7 @@ pub async fn begin_read(
         let history = Continuity::new(client).check(client, true).await?;
         named_since = named_since.max(history.keyspace_since_ts);
     }
-    let list = list_erasures(client, 0).await.map_err(txn_error)?;
+    let list = list_erasures(client, 0).await?;
     let now = client.timestamp().await?;
     let mut read = PastRead {
         client: client.clone(),
@@ -212,21 +210,9 @@ pub async fn begin_read(
     // The wait takes latches, which a refused time must not cost.
     read.check(&list, named_since, now)?;
     if list.erasures.iter().any(|erasure| read.overlaps(erasure)) {
-        await_erasures(client, &read.range)
-            .await
-            .map_err(txn_error)?;
+        await_erasures(client, &read.range).await?;
     }
     Ok(read)
-}
-
-fn txn_error(error: FeedError) -> TxnError {
-    match error {
-        FeedError::Txn(error) => error,
-        FeedError::OldCluster => {
-            TxnError::Refused(NEEDS_LEVEL.about("reading an earlier time", "11: upgrade all nodes"))
-        }
-        other => TxnError::Refused(other.to_string()),
-    }
 }
 
 /// Returns the first timestamp of the second in which a keyspace was created.

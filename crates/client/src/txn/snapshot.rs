@@ -6,7 +6,6 @@ use crate::Timestamp;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use strata_proto::kvrpcpb;
-use strata_proto::refusal::NEEDS_LEVEL;
 
 /// Maximum size of a response that has several items.
 const ITEMS_BYTES_MAX: u32 = 1 << 20;
@@ -25,8 +24,8 @@ pub struct Item {
 impl Item {
     pub(super) fn new(api: ApiVersion, pair: kvrpcpb::KvPair) -> TxnResult<Self> {
         if pair.commit_ts == 0 {
-            return Err(TxnError::Refused(
-                NEEDS_LEVEL.about("reading versions", "14: upgrade all nodes"),
+            return Err(TxnError::Malformed(
+                "an item has no commit timestamp".into(),
             ));
         }
         Ok(Self {

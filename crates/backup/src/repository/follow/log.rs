@@ -223,9 +223,7 @@ impl<S: Source> Follower<'_, S> {
             let began = Instant::now();
             let is_complete = match log.round(&mut feed).await {
                 Err(
-                    error @ (Error::Client(_)
-                    | Error::Txn(_)
-                    | Error::Feed(FeedError::Txn(_) | FeedError::OldCluster)),
+                    error @ (Error::Client(_) | Error::Txn(_) | Error::Feed(FeedError::Txn(_))),
                 ) => {
                     // One denial may come from a store whose policy is outdated.
                     if error.to_string().contains(PERMISSION_DENIED)

@@ -27,14 +27,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join;
-use strata_proto::refusal::{CHANGES_LOST, NEEDS_LEVEL};
+use strata_proto::refusal::CHANGES_LOST;
 use strata_proto::stratapb::{ChangesRequest, ErasureList};
 pub use strata_proto::stratapb::{
     Erasure, FeedChange, FeedDelay, FeedPage, FeedPosition, FeedRange, FeedSpace,
 };
 
 use super::attempts::Attempts;
-use super::{TxnClient, TxnError};
+use super::{TxnClient, TxnError, TxnResult};
 use cursors::{Cursors, Span, intersection, union};
 pub(super) use held::{HeldSurveys, Wake};
 
@@ -58,9 +58,6 @@ pub enum FeedError {
         /// The GC safe point, or the beginning of the record of erasures.
         oldest_ts: u64,
     },
-    /// The cluster keeps no record of erasures, because a node runs an old release.
-    #[error("{}: upgrade all nodes, and see `strata status`", NEEDS_LEVEL.about("following changes", 11))]
-    OldCluster,
     /// The cluster refused a call, for example for lack of a grant.
     #[error(transparent)]
     Txn(#[from] TxnError),
@@ -332,10 +329,7 @@ impl<E, F: Into<FeedError>> From<F> for Stop<E> {
     }
 }
 
-pub(super) async fn list_erasures(
-    client: &TxnClient,
-    after_number: u64,
-) -> Result<ErasureList, FeedError> {
+pub(super) async fn list_erasures(client: &TxnClient, after_number: u64) -> TxnResult<ErasureList> {
     let mut attempts = Attempts::new(client);
     loop {
         match client
@@ -343,7 +337,14 @@ pub(super) async fn list_erasures(
             .erasures(after_number, attempts.left())
             .await
         {
-            Ok(list) if list.recorded_since == 0 => return Err(FeedError::OldCluster),
+            // A new cluster of 0.8.0 begins its record a moment after it starts to serve.
+            Ok(list) if list.recorded_since == 0 => {
+                attempts
+                    .back_off(TxnError::Unavailable(
+                        "the cluster is still starting".into(),
+                    ))
+                    .await?;
+            }
             Ok(list) => return Ok(list),
             Err(failure) => attempts.on_failure(failure).await?,
         }
@@ -352,7 +353,7 @@ pub(super) async fn list_erasures(
 
 /// Waits for the pending erasures in a range. A watch does not report those that precede it, so they
 /// must end before its caller reads the range.
-pub(super) async fn await_erasures(client: &TxnClient, range: &FeedRange) -> Result<(), FeedError> {
+pub(super) async fn await_erasures(client: &TxnClient, range: &FeedRange) -> TxnResult<()> {
     let (list, span) = (
         list_erasures(client, 0).await?,
         (range.start.clone(), range.end.clone()),

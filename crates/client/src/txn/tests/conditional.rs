@@ -1,7 +1,6 @@
 //! Tests items, checks and locks.
 
 use super::*;
-use crate::Refusal;
 
 fn found(key: &'static str, commit_ts: u64) -> Reply {
     let pair = kvrpcpb::KvPair {
@@ -39,7 +38,7 @@ async fn items_keep_their_order_and_limit_and_need_a_commit_timestamp() {
     );
     assert_eq!(snapshot.items(&keys, 3).await, Err(TxnError::TooLarge));
     let error = snapshot.items(&keys, 4).await.unwrap_err();
-    assert_eq!(error.refusal(), Some(Refusal::OldCluster));
+    assert!(matches!(error, TxnError::Malformed(_)), "{error}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -13,7 +13,6 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream, StreamExt};
 
-use super::attempts::Attempts;
 use super::continuity::Continuity;
 use super::feed::{
     Blocker, Erasure, Feed, FeedError, FeedOptions, FeedPage, FeedPosition, FeedRange, HeldSurveys,
@@ -178,14 +177,8 @@ pub async fn watch_within(
     options: WatchOptions,
     limits: Option<Box<dyn WatchLimits>>,
 ) -> TxnResult<Watch> {
-    let mut attempts = Attempts::new(client);
-    // A new cluster takes a moment to reach its level.
-    while let Err(error) = list_erasures(client, u64::MAX).await {
-        match error {
-            FeedError::OldCluster => attempts.back_off(refusal(error)).await?,
-            _ => return Err(refusal(error)),
-        }
-    }
+    // The record of erasures must begin before the watch does, and the first call begins it.
+    list_erasures(client, u64::MAX).await?;
     let now = client.timestamp().await?;
     let since = options.since.unwrap_or(now);
     let until_ts = options.until.map_or(u64::MAX, |until| until.version());
@@ -226,9 +219,7 @@ pub async fn watch_within(
         resolved_at: Duration::ZERO,
         stalled_at: client.backend().now() + STALL_TIME,
     };
-    await_erasures(client, &watcher.range)
-        .await
-        .map_err(refusal)?;
+    await_erasures(client, &watcher.range).await?;
     let events = stream::try_unfold(watcher, |mut watcher| async move {
         Ok(watcher.next().await?.map(|event| (event, watcher)))
     });

@@ -1,7 +1,7 @@
 //! Decides when a watch runs its next round.
 //!
-//! A round normally begins when a store reports a change. But a store may be unreachable or too old
-//! to report, so until all of them hold a survey, the watch also polls. It does that with one round
+//! A round normally begins when a store reports a change. But a store may be
+//! unreachable, so until all of them hold a survey, the watch also polls. It does that with one round
 //! per interval or, if it shares [`WatchLimits`] with other watches, with the cheaper surveys of
 //! `hints`. Even an idle watch runs a round now and then, so that its resolved timestamp advances.
 
