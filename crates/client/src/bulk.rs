@@ -3,7 +3,7 @@
 
 use crate::attempt::{Kind, StoreResponse};
 use crate::call::Call;
-use crate::raw::SendPart;
+use crate::raw::{SendPart, send_deletions};
 use crate::raw_keys::RawKeys;
 use crate::rpc::{MESSAGE_BYTES_MAX, timed};
 use crate::{Connection, Error, RawClient, Result, Scheduler, Timestamp};
@@ -61,37 +61,6 @@ impl RawClient {
             .ok_or_else(|| Error::Malformed("a page is missing, or does not advance".into()))
     }
 
-    /// Like [`Self::batch_put`], but each key and value come with their own TTL in seconds.
-    ///
-    /// # Errors
-    /// Same as [`Self::put`].
-    pub async fn batch_put_with_ttls(&self, rows: Vec<(Bytes, Bytes, u64)>) -> Result<()> {
-        let space = self.keys;
-        let send: SendPart<(Bytes, Bytes, u64), _> = Arc::new(move |call: Call, part| {
-            let mut request = kvrpcpb::RawBatchPutRequest {
-                context: Some(call.context),
-                ..Default::default()
-            };
-            for (key, value, ttl) in part {
-                request.ttls.push(ttl);
-                request.pairs.push(kvrpcpb::KvPair {
-                    key: space.prefixed(key),
-                    value,
-                    ..Default::default()
-                });
-            }
-            call.environment
-                .raw_batch_put(call.connection, request, call.time)
-        });
-        let sent = self.on_batch(
-            rows,
-            |(key, value, _)| (key, key.len() + value.len()),
-            self.repeatable(),
-            send,
-        );
-        sent.await.map(drop)
-    }
-
     /// Like [`Self::batch_put`], but each pair has an absolute expiry time. API v2 keys must
     /// include their prefix.
     ///
@@ -122,22 +91,12 @@ impl RawClient {
     /// # Errors
     /// Same as [`Self::batch_delete`].
     pub async fn unload(&self, space: RawSpace, keys: &[Bytes]) -> Result<()> {
-        let send: SendPart<Routed, kvrpcpb::RawBatchDeleteResponse> =
-            Arc::new(move |mut call: Call, part: Vec<Routed>| {
-                if space == RawSpace::RawV2 {
-                    call.context.api_version = kvrpcpb::ApiVersion::V2.into();
-                }
-                Box::pin(async move {
-                    let request = kvrpcpb::RawBatchDeleteRequest {
-                        context: Some(call.context),
-                        keys: part.into_iter().map(|(_, pair)| pair.key).collect(),
-                        ..Default::default()
-                    };
-                    call.client
-                        .raw_batch_delete(timed(request, call.time))
-                        .await
-                })
-            });
+        let send: SendPart<Routed, _> = Arc::new(move |mut call: Call, part: Vec<Routed>| {
+            if space == RawSpace::RawV2 {
+                call.context.api_version = kvrpcpb::ApiVersion::V2.into();
+            }
+            send_deletions(call, part.into_iter().map(|(_, pair)| pair.key).collect())
+        });
         let pairs = Vec::from_iter(keys.iter().map(|key| StoredPair {
             key: key.clone(),
             ..StoredPair::default()

@@ -9,7 +9,7 @@
 //! the response size limit of the store or the client, it is requested again with at most half as
 //! many rows. If its transfer outlasts the operation timeout, the scan continues with a single row.
 
-use crate::attempt::Kind;
+use crate::attempt::{Kind, StoreResponse};
 use crate::budget::RetryBudget;
 use crate::call::Call;
 use crate::rpc::timed;
@@ -277,6 +277,55 @@ impl RawClient {
     /// [`Error::InvalidArgument`] if the end key precedes the start key; otherwise the same as
     /// [`Self::put`]. After an error, part of the range may have been deleted.
     pub async fn delete_range(&self, start: &[u8], end: &[u8]) -> Result<()> {
+        let send = |call: Call, range: kvrpcpb::KeyRange| {
+            let request = kvrpcpb::RawDeleteRangeRequest {
+                context: Some(call.context),
+                start_key: range.start_key,
+                end_key: range.end_key,
+                ..Default::default()
+            };
+            call.environment
+                .raw_delete_range(call.connection, request, call.time)
+        };
+        self.on_range(start, end, self.repeatable(), send, drop)
+            .await
+    }
+
+    /// Returns the checksum of all pairs with start ≤ key < end. An empty `end` means no upper
+    /// bound. Each region is read from its own consistent snapshot. In a keyspace, the checksum
+    /// and the size include the four-byte prefix of each key.
+    ///
+    /// # Errors
+    /// Same as [`Self::scan`].
+    pub async fn checksum(&self, start: &[u8], end: &[u8]) -> Result<Checksum> {
+        let send = |mut call: Call, range| async move {
+            let request = kvrpcpb::RawChecksumRequest {
+                context: Some(call.context),
+                algorithm: kvrpcpb::ChecksumAlgorithm::Crc64Xor as i32,
+                ranges: vec![range],
+            };
+            call.client.raw_checksum(timed(request, call.time)).await
+        };
+        let mut sum = Checksum::default();
+        let add = |part: kvrpcpb::RawChecksumResponse| {
+            sum.crc64 ^= part.checksum;
+            sum.pairs = sum.pairs.saturating_add(part.total_kvs);
+            sum.bytes = sum.bytes.saturating_add(part.total_bytes);
+        };
+        self.on_range(start, end, Kind::Read, send, add).await?;
+        Ok(sum)
+    }
+
+    /// Sends a request for each region's part of a range, in key order, and passes the responses to
+    /// `visit`. The operation timeout applies to each region.
+    async fn on_range<T: StoreResponse, F: Future<Output = tonic::Result<tonic::Response<T>>>>(
+        &self,
+        start: &[u8],
+        end: &[u8],
+        kind: Kind,
+        send: impl Fn(Call, kvrpcpb::KeyRange) -> F,
+        mut visit: impl FnMut(T),
+    ) -> Result<()> {
         let mut start = Bytes::copy_from_slice(start);
         let end = Bytes::copy_from_slice(end);
         check_range(&start, &end)?;
@@ -287,24 +336,9 @@ impl RawClient {
                 let route = self.core.route(&position, &mut budget).await?;
                 let (low, high) = self.keys.clip(&route.region, &start, &end)?;
                 let range = self.keys.range(&low, &high);
-                let request = kvrpcpb::RawDeleteRangeRequest {
-                    start_key: range.start_key,
-                    end_key: range.end_key,
-                    ..Default::default()
-                };
-                let sent = self
-                    .core
-                    .attempt(&route, self.repeatable(), &mut budget, |call: Call| {
-                        let call = self.keys.with_api_version(call);
-                        let request = kvrpcpb::RawDeleteRangeRequest {
-                            context: Some(call.context),
-                            ..request
-                        };
-                        call.environment
-                            .raw_delete_range(call.connection, request, call.time)
-                    })
-                    .await?;
-                if sent.is_some() {
+                let send = |call| send(self.keys.with_api_version(call), range);
+                if let Some(response) = self.core.attempt(&route, kind, &mut budget, send).await? {
+                    visit(response);
                     break high;
                 }
             };
@@ -313,51 +347,6 @@ impl RawClient {
             }
         }
         Ok(())
-    }
-
-    /// Returns the checksum of all pairs with start ≤ key < end. An empty `end` means no upper
-    /// bound. Each region is read from its own consistent snapshot. In a keyspace, the checksum
-    /// and the size include the four-byte prefix of each key.
-    ///
-    /// # Errors
-    /// Same as [`Self::scan`].
-    pub async fn checksum(&self, start: &[u8], end: &[u8]) -> Result<Checksum> {
-        let mut start = Bytes::copy_from_slice(start);
-        let end = Bytes::copy_from_slice(end);
-        check_range(&start, &end)?;
-        let mut sum = Checksum::default();
-        while is_before(&start, &end) {
-            let mut budget = self.scheduler().budget();
-            let (high, part) = loop {
-                let position = self.keys.position(&start);
-                let route = self.core.route(&position, &mut budget).await?;
-                let (low, high) = self.keys.clip(&route.region, &start, &end)?;
-                let range = self.keys.range(&low, &high);
-                let part = self
-                    .core
-                    .attempt(&route, Kind::Read, &mut budget, |call: Call| async move {
-                        let mut call = self.keys.with_api_version(call);
-                        let request = kvrpcpb::RawChecksumRequest {
-                            context: Some(call.context),
-                            algorithm: kvrpcpb::ChecksumAlgorithm::Crc64Xor as i32,
-                            ranges: vec![range],
-                        };
-                        call.client.raw_checksum(timed(request, call.time)).await
-                    })
-                    .await?;
-                if let Some(part) = part {
-                    break (high, part);
-                }
-            };
-            sum.crc64 ^= part.checksum;
-            sum.pairs = sum.pairs.saturating_add(part.total_kvs);
-            sum.bytes = sum.bytes.saturating_add(part.total_bytes);
-            start = high;
-            if start.is_empty() {
-                break;
-            }
-        }
-        Ok(sum)
     }
 }
 

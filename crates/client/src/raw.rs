@@ -51,7 +51,7 @@ impl RawClient {
     /// # Errors
     /// Same as [`Scheduler::connect`].
     pub async fn connect<S: AsRef<str>>(endpoints: &[S], options: Options) -> Result<Self> {
-        Ok(Self::new(Scheduler::connect(endpoints, options).await?))
+        Self::connect_with(endpoints, options, None).await
     }
 
     /// Like [`RawClient::connect`], but uses TLS if `security` is set.
@@ -302,34 +302,43 @@ impl RawClient {
     /// # Errors
     /// Same as [`Self::put`].
     pub async fn batch_put(&self, pairs: Vec<(Bytes, Bytes)>, ttl: u64) -> Result<()> {
+        let rows = pairs.into_iter().map(|(key, value)| (key, value, ttl));
+        self.batch_put_with_ttls(rows.collect()).await
+    }
+
+    /// Like [`Self::batch_put`], but each key and value come with their own TTL in seconds.
+    ///
+    /// # Errors
+    /// Same as [`Self::put`].
+    pub async fn batch_put_with_ttls(&self, rows: Vec<(Bytes, Bytes, u64)>) -> Result<()> {
         let space = self.keys;
-        let send: SendPart<(Bytes, Bytes), kvrpcpb::RawBatchPutResponse> =
-            Arc::new(move |call: Call, pairs: Vec<(Bytes, Bytes)>| {
-                let pairs = pairs
-                    .into_iter()
-                    .map(|(key, value)| kvrpcpb::KvPair {
-                        key: space.prefixed(key),
-                        value,
-                        ..Default::default()
-                    })
-                    .collect();
-                let request = kvrpcpb::RawBatchPutRequest {
-                    context: Some(call.context),
-                    pairs,
-                    ttls: vec![ttl],
+        let send: SendPart<(Bytes, Bytes, u64), _> = Arc::new(move |call: Call, part| {
+            let mut request = kvrpcpb::RawBatchPutRequest {
+                context: Some(call.context),
+                ..Default::default()
+            };
+            for (key, value, ttl) in part {
+                request.ttls.push(ttl);
+                request.pairs.push(kvrpcpb::KvPair {
+                    key: space.prefixed(key),
+                    value,
                     ..Default::default()
-                };
-                call.environment
-                    .raw_batch_put(call.connection, request, call.time)
-            });
-        self.on_batch(
-            pairs,
-            |pair| (&pair.0, pair.0.len() + pair.1.len()),
+                });
+            }
+            // A single TTL applies to all pairs.
+            if request.ttls.is_sorted_by(|a, b| a == b) {
+                request.ttls.truncate(1);
+            }
+            call.environment
+                .raw_batch_put(call.connection, request, call.time)
+        });
+        let sent = self.on_batch(
+            rows,
+            |(key, value, _)| (key, key.len() + value.len()),
             self.repeatable(),
             send,
-        )
-        .await?;
-        Ok(())
+        );
+        sent.await.map(drop)
     }
 
     /// Deletes several keys. The batch is split into parts by region and size. Each part is atomic,
@@ -339,19 +348,12 @@ impl RawClient {
     /// Same as [`Self::put`].
     pub async fn batch_delete(&self, keys: Vec<Bytes>) -> Result<()> {
         let space = self.keys;
-        let send: SendPart<Bytes, kvrpcpb::RawBatchDeleteResponse> =
-            Arc::new(move |mut call: Call, keys: Vec<Bytes>| {
-                Box::pin(async move {
-                    let request = kvrpcpb::RawBatchDeleteRequest {
-                        context: Some(call.context),
-                        keys: keys.into_iter().map(|key| space.prefixed(key)).collect(),
-                        ..Default::default()
-                    };
-                    call.client
-                        .raw_batch_delete(timed(request, call.time))
-                        .await
-                })
-            });
+        let send: SendPart<Bytes, _> = Arc::new(move |call, keys| {
+            send_deletions(
+                call,
+                keys.into_iter().map(|key| space.prefixed(key)).collect(),
+            )
+        });
         self.on_batch(keys, |key| (key, key.len()), self.repeatable(), send)
             .await?;
         Ok(())
@@ -476,4 +478,21 @@ impl RawClient {
         );
         Ok(parts)
     }
+}
+
+/// Sends one part of a batch deletion. The keys include their prefix.
+pub(crate) fn send_deletions(
+    mut call: Call,
+    keys: Vec<Bytes>,
+) -> Calling<kvrpcpb::RawBatchDeleteResponse> {
+    let request = kvrpcpb::RawBatchDeleteRequest {
+        context: Some(call.context),
+        keys,
+        ..Default::default()
+    };
+    Box::pin(async move {
+        call.client
+            .raw_batch_delete(timed(request, call.time))
+            .await
+    })
 }
