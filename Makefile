@@ -201,9 +201,9 @@ test-crates: setup ## package the public crates, and check their dependencies an
 	tree=$$(cargo tree --locked -p strata -e normal -f '{p} [{f}]') && \
 		! grep -E 'openssl-sys|\[.*(test-util|planted-faults)' <<<"$$tree"
 
-test-semver: setup ## compare the API of the public crates with the latest release
+test-semver: setup ## check that the changelog names each break in the public crates' API
 	scripts/test-tools.sh cargo-semver-checks
-	cargo semver-checks $(PUBLIC) --baseline-rev $(LATEST) --release-type minor --default-features
+	scripts/check-semver.sh $(PUBLIC) --baseline-rev $(LATEST) --default-features
 
 BENCH := python3 -m bench --seconds $(SECONDS) $(if $(QUICK),--quick) $(if $(ONLY),--only $(ONLY)) \
 	$(if $(REGIONS),--regions $(REGIONS)) $(if $(UPDATE),--update)

@@ -12,8 +12,6 @@ pub enum Refusal {
     Denied,
     /// A quota is exceeded.
     Quota,
-    /// The disks are too full for new values.
-    DiskFull,
     /// API v1 holds raw keys, so its transactions are not available.
     ApiV1Raw,
     /// The keyspace does not exist, or is not enabled.
@@ -29,6 +27,8 @@ pub enum Refusal {
     CannotAdd,
     /// A TTL exceeds its limit.
     TtlTooLong,
+    /// The disks are too full for new values.
+    DiskFull,
 }
 
 /// A store also reports these within a denial.
