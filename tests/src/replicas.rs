@@ -7,10 +7,11 @@
 //! comparison is retried until the replicas are equal or a timeout expires.
 
 use crate::{Cluster, DEADLINE};
-use bytes::Bytes;
+use anyhow::ensure;
 use std::time::{Duration, Instant};
-use strata_client::{Admin, Checksum, Options, RegionInfo, ReplicaRange, Scheduler};
-use strata_proto::kvrpcpb::ApiVersion;
+use strata_client::{Checksum, Connection, Options, RegionInfo, Scheduler};
+use strata_proto::kvrpcpb::{ApiVersion, ChecksumAlgorithm, Context, KeyRange, RawChecksumRequest};
+use strata_proto::tikvpb::tikv_client::TikvClient;
 
 /// Timeout for one store, so that a hung store does not use up the whole deadline.
 const CALL_TIME: Duration = Duration::from_secs(5);
@@ -85,11 +86,10 @@ async fn compare(nodes: &[(u64, String)]) -> Result<u64, String> {
     let regions = scheduler.all_regions().await;
     let regions = regions.map_err(|error| error.to_string())?;
     assert!(!regions.is_empty(), "there is no region to compare");
-    let admin = Admin::new(scheduler);
     let mut pairs = 0;
     for info in &regions {
         for space in [ApiVersion::V1, ApiVersion::V2] {
-            pairs += compare_region(&admin, nodes, info, space).await?;
+            pairs += compare_region(scheduler.cluster_id(), nodes, info, space).await?;
         }
     }
     Ok(pairs)
@@ -97,7 +97,7 @@ async fn compare(nodes: &[(u64, String)]) -> Result<u64, String> {
 
 /// Compares one region's replicas, and returns the number of pairs that each holds.
 async fn compare_region(
-    admin: &Admin,
+    cluster_id: u64,
     nodes: &[(u64, String)],
     info: &RegionInfo,
     space: ApiVersion,
@@ -107,15 +107,17 @@ async fn compare_region(
         let Some((store, address)) = nodes.iter().find(|(id, _)| *id == peer.store_id) else {
             continue;
         };
-        let range = ReplicaRange {
-            region: info.region.clone(),
-            peer: *peer,
-            space,
-            start: Bytes::new(),
-            end: Bytes::new(),
+        let context = Context {
+            cluster_id,
+            region_id: info.region.id,
+            region_epoch: info.region.region_epoch,
+            peer: Some(*peer),
+            replica_read: true,
+            api_version: space.into(),
+            ..Context::default()
         };
-        let sum = admin.replica_checksum(address, &range, CALL_TIME).await;
-        let named = |reason| format!("region {} on store {store}: {reason}", info.region.id);
+        let sum = checksum(address, context).await;
+        let named = |reason| format!("region {} on store {store}: {reason:#}", info.region.id);
         sums.push((*store, sum.map_err(named)?));
     }
     assert!(
@@ -132,4 +134,26 @@ async fn compare_region(
         "region {}: replicas differ (store, content): {sums:?}",
         info.region.id
     ))
+}
+
+/// Returns the checksum of a whole replica.
+async fn checksum(address: &str, context: Context) -> anyhow::Result<Checksum> {
+    let mut request = tonic::Request::new(RawChecksumRequest {
+        context: Some(context),
+        algorithm: ChecksumAlgorithm::Crc64Xor.into(),
+        ranges: vec![KeyRange::default()],
+    });
+    request.set_timeout(CALL_TIME);
+    let mut store = TikvClient::new(Connection::new(address, CALL_TIME)?);
+    let response = tokio::time::timeout(CALL_TIME, store.raw_checksum(request));
+    let response = response.await??.into_inner();
+    ensure!(
+        response.region_error.is_none() && response.error.is_empty(),
+        "{response:?}"
+    );
+    Ok(Checksum {
+        crc64: response.checksum,
+        pairs: response.total_kvs,
+        bytes: response.total_bytes,
+    })
 }
