@@ -23,6 +23,10 @@ use strata_storage::Engine;
 use crate::error::Error;
 use crate::peer::Peer;
 
+/// One request raises the number by at most this much, and is refused if it asks for more. After the
+/// largest number, no client could revoke anything.
+const STEP_MAX: u64 = 1 << 16;
+
 impl<E: Engine> Peer<E> {
     /// Checks a request's stamp on the leader, and revokes all lower ones.
     pub(super) fn check_stamp(&mut self, stamp: WriteStamp) -> Result<(), Error> {
@@ -34,7 +38,15 @@ impl<E: Engine> Peer<E> {
         if stamp.term != self.term || stamp < current {
             return Err(Error::StaleStamp { current });
         }
-        self.stamp = stamp;
-        Ok(())
+        self.stamp = stamp.min(WriteStamp {
+            number: current.number + STEP_MAX,
+            ..current
+        });
+        match self.stamp == stamp {
+            true => Ok(()),
+            false => Err(Error::StaleStamp {
+                current: self.stamp,
+            }),
+        }
     }
 }

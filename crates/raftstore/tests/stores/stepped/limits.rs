@@ -229,3 +229,26 @@ fn held_write_that_is_cancelled_never_enters_the_log() {
     assert_eq!(flood.proposed(), before, "the next write is still held");
     assert_eq!(flood.stored(["a1", "a2"]), [false, true]);
 }
+
+#[test]
+fn largest_stamp_leaves_room_for_revocations() {
+    let mut cluster = cluster(1);
+    let region_id = cluster.region_of(b"a");
+    let mut put = |stamp| {
+        let mut header = cluster.header(region_id);
+        header.stamp = Some(stamp);
+        let response = cluster.send_with(1, header, write(&[("a", Some("1"), 0)]));
+        match cluster.wait(&response) {
+            Err(Error::StaleStamp { current }) => Err(current),
+            other => Ok(written(other).len()),
+        }
+    };
+    let first = put(Default::default()).unwrap_err();
+    let numbered = |number| strata_proto::errorpb::WriteStamp { number, ..first };
+    // A client whose attempts were lost on the way has skipped their numbers.
+    assert_eq!(put(numbered(500)), Ok(1));
+    let current = put(numbered(u64::MAX)).unwrap_err();
+    assert!(current.number < 1 << 20, "{current:?}");
+    assert_eq!(put(numbered(current.number + 1)), Ok(1));
+    assert_eq!(put(current), Err(numbered(current.number + 1)));
+}
