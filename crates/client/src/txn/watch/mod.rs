@@ -5,7 +5,7 @@
 
 mod schedule;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 use strata_proto::refusal::WATCHED_DELETED;
 
@@ -480,8 +480,16 @@ impl Sink for Buffer {
                 !is_erased
             });
         }
-        let commits = BTreeSet::from_iter(page.changes.iter().map(|change| change.commit_ts));
-        self.commits = self.commits.saturating_add(commits.len() as u32);
+        // Concurrent commits can share a timestamp, so count versions unless all have the same one.
+        let commits = match page
+            .changes
+            .array_windows()
+            .all(|[a, b]| a.commit_ts == b.commit_ts)
+        {
+            true => page.changes.len().min(1),
+            false => page.changes.len(),
+        };
+        self.commits = self.commits.saturating_add(commits as u32);
         for change in page.changes {
             // Without copies, one small version would keep its whole page in memory.
             let key = Bytes::copy_from_slice(&change.key);
