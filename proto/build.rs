@@ -43,6 +43,7 @@ fn main() {
         // every heartbeat and append, and those messages are constantly moved between queues.
         .boxed("eraftpb.Message.snapshot")
         .boxed("raft_serverpb.RaftMessage.merge_target")
+        .boxed("raft_serverpb.RaftMessage.strata_read_round")
         .boxed("pdpb.RegionHeartbeatRequest.strata_merge")
         .boxed("raft_cmdpb.AdminRequest.strata_merge")
         // Box the error of a key-value pair too, to keep pairs small. A scan response has thousands

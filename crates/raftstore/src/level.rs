@@ -11,9 +11,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The highest level that this binary supports.
-pub const KNOWN_LEVEL: u64 = 16;
+pub const KNOWN_LEVEL: u64 = 17;
 /// The lowest level that another store must support: that of version 0.8.0.
 pub const FLOOR_LEVEL: u64 = 16;
+/// From this level on, stores confirm each other's reads in rounds that all regions share.
+pub(crate) const READ_ROUND_LEVEL: u64 = 17;
 
 /// The cluster level as known to this store. Clones share the value, which rises while the store
 /// runs.

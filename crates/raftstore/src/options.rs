@@ -171,7 +171,7 @@ impl Default for StoreOptions {
             sleep: true,
             sweep_interval: Duration::from_secs(600),
             max_clock_drift_percent: 10,
-            lease_reads: true,
+            lease_reads: false,
             park_time: Duration::from_millis(300),
             cluster_level: ClusterLevel::default(),
             region_split_bytes: 256 << 20,

@@ -4,7 +4,7 @@
 //! * Threads: there is one log writer per Raft shard, one thread per apply shard, and several
 //!   reader pools. A write passes from the caller to the shard, then to the log writer, and back to
 //!   the shard. If the batch is small, the shard's task then applies it and sends the replies. A
-//!   lease read stays on the caller's thread if it is small and needs no disk access.
+//!   small read that needs no disk access stays on the network's threads (`gate_task`).
 //! * Queues: a shard's inbox is bounded for external input, which is refused or dropped when the
 //!   inbox is full. Queues between threads need no bound, because each shard limits how many
 //!   batches it has outstanding. Sending therefore never blocks.
@@ -20,6 +20,7 @@
 
 mod applier;
 mod clock;
+mod gate_task;
 mod inbox;
 mod log_gc;
 mod log_writer;

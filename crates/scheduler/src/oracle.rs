@@ -68,7 +68,7 @@ enum Grant {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum OracleError {
     /// This store does not lead region 1, or cannot confirm that it does.
-    #[error("this store does not hold the scheduler's lease")]
+    #[error("this store cannot confirm that it leads region 1")]
     NotLeading,
     /// The requested count is not between 1 and 2^18 - 1.
     #[error("{0} timestamps cannot be allocated at once")]

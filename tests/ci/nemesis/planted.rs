@@ -103,15 +103,17 @@ fn planted_fault_nemesis_detects_lost_writes() {
     });
 }
 
-/// Pausing the leader's machine stops its lease clock, so the clock drifts by more than
-/// `raft.max-clock-drift` allows. When the isolated old leader resumes, it considers its lease
-/// valid and serves stale reads.
+/// Pausing the leader's machine stops its clock. With `raft.read-mode = "lease"`, the isolated old
+/// leader then considers its lease valid, and serves stale reads.
 #[test]
 fn planted_fault_nemesis_detects_stale_read_after_a_paused_clock() {
     let options = NemesisOptions {
         // Disable leader balancing. A leader transfer works even while the clocks are frozen, and
         // would end the lease that this test relies on.
-        environment: vec![("STRATA_SCHEDULER_BALANCE_DELAY".into(), "24h".into())],
+        environment: vec![
+            ("STRATA_SCHEDULER_BALANCE_DELAY".into(), "24h".into()),
+            ("STRATA_RAFT_READ_MODE".into(), "lease".into()),
+        ],
         ..NemesisOptions::default()
     };
     run_nemesis(options, async |nemesis| {

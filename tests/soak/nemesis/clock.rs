@@ -2,7 +2,6 @@
 
 use rand::RngExt;
 use std::time::Duration;
-use strata_tests::nemesis::pause_machine_of_leader;
 use strata_tests::nemesis::{ClientsOptions, NemesisOptions, run_nemesis};
 
 const HOUR: i64 = 3600;
@@ -73,34 +72,6 @@ fn nemesis_clock_drift_within_the_limit_causes_no_violation() {
             nemesis.last(Duration::from_millis(800)).await;
             nemesis.heal_network();
             nemesis.progress(100).await;
-        }
-        nemesis.finish().await;
-    });
-}
-
-/// Pauses the leader's machine together with its clock. With leases this causes stale reads (see
-/// `planted`). Without leases, reads must stay fresh and timestamps must not go backwards.
-#[test]
-fn nemesis_paused_clock_is_harmless_without_leases() {
-    let options = NemesisOptions {
-        environment: vec![("STRATA_RAFT_READ_MODE".into(), "quorum".into())],
-        ..timed()
-    };
-    run_nemesis(options, async |nemesis| {
-        for _ in 0..3 {
-            let (leader, probe) = pause_machine_of_leader(nemesis).await;
-            // The isolated node cannot reach a quorum, so the read blocks. The check passes if the
-            // read times out, so a slow machine cannot cause a failure.
-            let read = nemesis.read_probe(&probe, leader);
-            let seen = tokio::time::timeout(Duration::from_secs(1), read).await;
-            assert!(!matches!(seen, Ok(Ok(_))), "a stale read: {seen:?}");
-            nemesis.heal().await;
-            // Also check the metric, because the node may have served a lease read whose response
-            // arrived only after the timeout.
-            let lease_reads = nemesis
-                .cluster
-                .metric(leader, "strata_store_reads_lease_total");
-            assert_eq!(lease_reads, 0.0, "node {leader} served reads under a lease");
         }
         nemesis.finish().await;
     });

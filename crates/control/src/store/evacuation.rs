@@ -125,10 +125,10 @@ pub(super) async fn transfer_leaders(
         return pass;
     }
     if count > CONCURRENT_TRANSFERS {
-        // Transfer the leadership of region 1 first, and then that of the busy regions. A valid
-        // lease indicates recent reads, and a recent `clock_ms` indicates recent writes.
+        // Transfer the leadership of region 1 first, and then that of the busy regions. A recent
+        // `clock_ms` indicates recent writes.
         led.sort_by_cached_key(|led| {
-            let (is_read, written_ms) = (led.view.holds_lease(now), led.view.numbers().clock_ms);
+            let (is_read, written_ms) = (led.view.is_being_read(now), led.view.numbers().clock_ms);
             Reverse((led.region.id == SYSTEM_REGION_ID, is_read, written_ms))
         });
     }

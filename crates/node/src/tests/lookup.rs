@@ -169,10 +169,10 @@ async fn http_endpoints_for_tikv_tools_are_served() {
     served.stop().await;
 }
 
-/// A stream can stay open for longer than the leader's lease lasts, so the lease must be checked
+/// A stream can stay open for longer than its leader leads, so the leadership must be confirmed
 /// after each request arrives.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn lease_is_checked_for_every_request_of_a_stream() {
+async fn leadership_is_confirmed_for_every_request_of_a_stream() {
     let served = TestNode::start().await;
     served.control.wait_for_other_term(None).await;
     let (requests, stream) = tokio::sync::mpsc::channel(1);
@@ -180,7 +180,7 @@ async fn lease_is_checked_for_every_request_of_a_stream() {
     let stream = tokio_stream::wrappers::ReceiverStream::new(stream);
     let mut responses = pd.tso(stream).await.unwrap().into_inner();
     let metrics = served.store.metrics();
-    let reads = || metrics.reads_lease.get() + metrics.reads_index.get();
+    let reads = || metrics.reads_confirmed.get() + metrics.reads_index.get();
     // Repeat the check, because background tasks also increase the read counters. Such a task could
     // make one check pass by accident, but could not make all of them pass.
     for _ in 0..50 {

@@ -33,7 +33,7 @@ pub(crate) fn check_form(
             refuse_system(of_system, header)?;
             check_write(options, header.region_id, commands)
         }
-        RequestBody::Snapshot => refuse_system(of_system, header).map(|()| 0),
+        RequestBody::Snapshot { .. } => refuse_system(of_system, header).map(|()| 0),
         RequestBody::Changes(changes) => {
             refuse_system(of_system, header)?;
             let bytes = command_bytes(&changes.command);

@@ -1,44 +1,49 @@
-//! The entry point for client requests. It validates them, serves reads under the leader's lease,
-//! and routes the rest to the region's shard.
+//! The entry point for client requests. It validates them, serves the leader's reads, and routes
+//! the rest to the region's shard.
 //!
 //! * Validation first checks the store ID, and that the request is well-formed and within the
 //!   limits. It then checks the region, leader, peer, term, epoch and keys against the peer's
 //!   published view.
-//! * A lease read requires a leader that holds a lease and has applied every entry that it knows to
-//!   be committed. The gate takes an engine snapshot, checks that the peer's leadership and range
-//!   did not change meanwhile, and serves the read. The calling thread also runs Raft, so it serves
-//!   only point reads that need no disk access.
+//! * A read requires proof that the peer still leads: the confirmation of a majority (`rounds`),
+//!   or a lease if those are enabled. The leader must also have applied every entry that it knows
+//!   to be committed. The gate takes an engine snapshot, checks that the peer's leadership and
+//!   range did not change meanwhile, and serves the read. The calling thread also runs Raft, so it
+//!   serves only point reads that need no disk access.
 //! * Writes and all other requests go to the region's shard, which checks the request's region,
 //!   leader, term and epoch again, because the published view may be stale by then.
 //!
-//! All threads share the gate, and it changes no state.
+//! All threads share the gate. Its only state is the reads that wait for a majority.
 //!
-//! Invariant: a lease read accesses the engine only after checking the lease. The time used for
-//! that check is read from the clock after the request has arrived.
+//! Invariant: a read accesses the engine only after it has its proof. The time with which a lease
+//! is checked is read from the clock after the request has arrived.
 
 mod form;
+mod read;
+mod rounds;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use strata_planted_faults::planted;
-use strata_proto::metapb::Region;
-use strata_storage::{Cached, Engine, keys, raw_value};
+use parking_lot::Mutex;
+use strata_proto::raft_serverpb::{RaftMessage, ReadRound};
+use strata_storage::Engine;
 
 use crate::error::Error;
 use crate::fatal::ReadError;
 use crate::gate::form::check_form;
-use crate::local_regions::{LocalRegion, LocalRegionsCell, range_version};
+use crate::gate::rounds::{Output, Rounds, has_majority, respond};
+use crate::level::READ_ROUND_LEVEL;
+use crate::local_regions::{LocalRegion, LocalRegionsCell};
 use crate::metrics::StoreMetrics;
 use crate::options::StoreOptions;
 use crate::request::check::{PeerFacts, Route, check_address, check_store};
-use crate::request::pending::{Expiry, PendingRequest, ReadBody, ReadClass, ReadTask};
-use crate::request::serve::{Served, serve, serve_raw};
+use crate::request::pending::{PendingRequest, ReadTask};
 use crate::request::timeline::Stage;
-use crate::request::{
-    ReadCommand, RegionResponse, Reply, Request, RequestBody, RequestToken, admin_request,
-};
+use crate::request::{RegionResponse, Reply, Request, RequestBody, RequestToken, admin_request};
+use crate::reverted::Reverted;
 use crate::time::Now;
+pub use read::{ReadOutcome, serve_task};
 
 /// The driver's next step for a request.
 #[derive(Debug)]
@@ -67,28 +72,29 @@ pub enum GateAction<S> {
     /// Pass a read to its shard, which advances the region clock with a log entry and then retries
     /// the read.
     NeedsClockEntry(ReadTask),
+    /// The read waits for a majority. Call [`Gate::flush`] once the requests that have arrived
+    /// with it have been admitted too.
+    Flush,
+    /// Send messages to another store.
+    Send {
+        /// The store.
+        to_store_id: u64,
+        /// The messages.
+        messages: Vec<RaftMessage>,
+    },
     /// The read failed, and the process must stop.
     Fatal(ReadError),
 }
 
-/// Validates requests and serves lease reads.
+/// Validates requests and serves reads.
 pub struct Gate<E: Engine> {
     store_id: u64,
     options: StoreOptions,
     local_regions: Arc<LocalRegionsCell>,
     kv: E,
     metrics: Arc<StoreMetrics>,
-}
-
-/// The outcome of an attempted lease read.
-enum LeaseRead<S> {
-    Response(RegionResponse),
-    Snapshot(S),
-    ClockBehind,
-    TooLarge,
-    /// The shard must handle the read, because there is no lease, entries are unapplied, or the
-    /// peer's state has changed.
-    ToShard,
+    is_admitted: AtomicBool,
+    rounds: Mutex<Rounds>,
 }
 
 impl<E: Engine> Gate<E> {
@@ -102,6 +108,8 @@ impl<E: Engine> Gate<E> {
     ) -> Self {
         Gate {
             store_id,
+            is_admitted: AtomicBool::new(options.admitted),
+            rounds: Mutex::new(Rounds::new(store_id, &options)),
             options,
             local_regions,
             kv,
@@ -146,6 +154,7 @@ impl<E: Engine> Gate<E> {
                     arrived,
                     taken: arrived,
                     ticket: 0,
+                    confirmed_term: None,
                 };
                 (token, self.dispatch(now, &entry, route, pending))
             }
@@ -188,256 +197,121 @@ impl<E: Engine> Gate<E> {
     fn dispatch(
         &self,
         now: Now,
-        entry: &LocalRegion,
+        entry: &Arc<LocalRegion>,
         route: Route,
-        pending: PendingRequest,
+        mut pending: PendingRequest,
     ) -> GateAction<E::Snapshot> {
-        let body = match &pending.request.body {
-            RequestBody::Read(command) => Some(ReadBody::Raw(command.clone())),
-            RequestBody::SystemRead => Some(ReadBody::System),
-            RequestBody::Snapshot => Some(ReadBody::Snapshot {
-                term: entry.view.term(),
-            }),
-            RequestBody::Write(_)
-            | RequestBody::Changes(_)
-            | RequestBody::TransferLeader { .. }
-            | admin_request!()
-            | RequestBody::SystemWrite(_) => None,
-        };
+        let Request { header, body } = &pending.request;
         // A transactional range deletion begins with a snapshot, whose stamp only the shard can check.
-        let is_stamped = pending.request.header.stamp.is_some();
-        let Some(body) = body.filter(|_| route == Route::Here && !is_stamped) else {
-            pending
-                .cancellation
-                .timeline
-                .enter(Stage::Inbox, now.monotonic);
-            return GateAction::ToShard {
-                shard: entry.shard,
-                pending,
-            };
+        if !is_read(body) || route != Route::Here || header.stamp.is_some() {
+            return to_shard(now, entry, pending);
+        }
+        entry.view.note_read(now.monotonic);
+        if self.options.lease_reads {
+            return self.read(now, entry, pending);
+        }
+        // `entry` may lag behind the peer, and a majority of an old membership proves nothing.
+        let term = entry.view.serving_term();
+        let Some(term) = term.filter(|_| entry.view.has_membership_of(&entry.region)) else {
+            return to_shard(now, entry, pending);
         };
-        let data_epoch = entry.view.data_epoch();
-        match self.read_under_lease(now, entry, &body) {
-            Err(cause) => match cause.damage() {
-                Some(damage) => GateAction::Reply {
-                    reply: pending.reply,
-                    result: Err(entry.view.containment().error(damage)),
-                },
-                None => GateAction::Fatal(cause),
-            },
-            Ok(LeaseRead::ToShard) => {
-                pending
-                    .cancellation
-                    .timeline
-                    .enter(Stage::Inbox, now.monotonic);
-                GateAction::ToShard {
-                    shard: entry.shard,
-                    pending,
-                }
-            }
-            Ok(LeaseRead::Response(response)) => {
-                self.metrics.reads_lease.increment();
-                GateAction::Reply {
-                    reply: pending.reply,
-                    result: Ok(response),
-                }
-            }
-            Ok(LeaseRead::Snapshot(snapshot)) => {
-                self.metrics.reads_lease.increment();
-                let task = self.read_task(now, entry, data_epoch, body, pending);
-                GateAction::Read { snapshot, task }
-            }
-            Ok(LeaseRead::ClockBehind) => {
-                GateAction::NeedsClockEntry(self.read_task(now, entry, data_epoch, body, pending))
-            }
-            Ok(LeaseRead::TooLarge) => GateAction::Reply {
-                reply: pending.reply,
-                result: Err(response_too_large(
-                    &entry.region,
-                    self.options.max_response_bytes,
-                )),
-            },
+        if matches!(body, RequestBody::Snapshot { is_tentative: true })
+            || has_majority(&entry.region, |store_id| store_id == self.store_id)
+        {
+            pending.confirmed_term = Some(term);
+            return self.read(now, entry, pending);
+        }
+        if self.options.cluster_level.get() < READ_ROUND_LEVEL {
+            return to_shard(now, entry, pending);
+        }
+        let mut rounds = self.rounds.lock();
+        if !self.is_admitted() {
+            return to_shard(now, entry, pending);
+        }
+        (pending.cancellation.timeline).enter(Stage::ReadIndex, now.monotonic);
+        match rounds.add(now.monotonic, (entry, term), pending) {
+            Some(pending) => to_shard(now, entry, pending),
+            None => GateAction::Flush,
         }
     }
 
-    fn read_under_lease(
+    /// Handles a round of another store, or its response to one of this store's.
+    pub fn on_round(
         &self,
         now: Now,
-        entry: &LocalRegion,
-        body: &ReadBody,
-    ) -> Result<LeaseRead<E::Snapshot>, ReadError> {
-        let generation = entry.view.generation();
-        if !entry.leads() || !entry.view.holds_lease(now.monotonic) {
-            return Ok(LeaseRead::ToShard);
+        from: u64,
+        round: ReadRound,
+    ) -> impl Iterator<Item = GateAction<E::Snapshot>> {
+        let mut out = Output::default();
+        if round.is_response {
+            let mut rounds = self.rounds.lock();
+            rounds.on_response(now.monotonic, from, &round, &mut out);
+            rounds.flush(now.monotonic, &mut out);
+        } else if self.is_admitted() {
+            let regions = self.local_regions.load();
+            out.messages
+                .push(respond(&regions, (self.store_id, from), round));
         }
-        entry.view.note_lease_use();
-        // If this leader has unapplied committed entries, a follower may already have served their
-        // data. The shard then delays the read until those entries are applied.
-        if !entry.view.is_applied_to_commit() {
-            return Ok(LeaseRead::ToShard);
+        self.actions(now, out)
+    }
+
+    /// Starts the rounds that reads are waiting for. The driver calls this after
+    /// [`GateAction::Flush`], and on every tick.
+    pub fn flush(&self, now: Now) -> impl Iterator<Item = GateAction<E::Snapshot>> {
+        let (mut rounds, mut out) = (self.rounds.lock(), Output::default());
+        match self.is_admitted() {
+            true => rounds.flush(now.monotonic, &mut out),
+            false => rounds.release_all(&mut out),
         }
-        // The request was validated against the range in `entry`, which may already be outdated.
-        // Remember that range's version, so that `is_unchanged` detects a split.
-        let version = range_version(&entry.region);
-        if matches!(body, ReadBody::Snapshot { term } if *term != entry.view.term()) {
-            return Ok(LeaseRead::ToShard);
-        }
-        // Planted fault: skips the check that the peer's state did not change during the read.
-        let is_unchanged = || {
-            let view = &entry.view;
-            view.generation() == generation && view.range_version() == version && !view.is_frozen()
-                || planted!(ReadWithoutSecondCheck)
-        };
-        let is_cache_miss = match self.get_plain(&entry.region, body) {
-            Ok(Some(response)) if is_unchanged() => return Ok(LeaseRead::Response(response)),
-            Ok(Some(_)) => return Ok(LeaseRead::ToShard),
-            Ok(None) => false,
-            Err(cause) if cause.is_cache_miss() => true,
-            Err(cause) => return Err(cause),
-        };
-        let snapshot = self.kv.snapshot();
-        if !is_unchanged() {
-            return Ok(LeaseRead::ToShard);
-        }
-        if body.class() != ReadClass::Point {
-            return Ok(LeaseRead::Snapshot(snapshot));
-        }
-        if !is_cache_miss {
-            match self.serve_cached(now, entry, &snapshot, body) {
-                Err(cause) if cause.is_cache_miss() => {}
-                served => return served,
+        self.actions(now, out)
+    }
+
+    /// Sets whether the store is admitted to its cluster. Otherwise it may have forgotten its
+    /// votes, so it takes no part in rounds.
+    pub fn set_admitted(&self, is_admitted: bool) {
+        self.is_admitted.store(is_admitted, Ordering::SeqCst);
+    }
+
+    fn is_admitted(&self) -> bool {
+        let reverted = self.options.reverted.as_ref();
+        self.is_admitted.load(Ordering::SeqCst) && reverted.and_then(Reverted::evidence).is_none()
+    }
+
+    /// Each read runs only when the driver takes its action, so that responses do not pile up.
+    fn actions(&self, now: Now, out: Output) -> impl Iterator<Item = GateAction<E::Snapshot>> {
+        let messages = out.messages.into_iter().map(|message| {
+            let is_request = message.strata_read_round.iter().any(|it| !it.is_response);
+            self.metrics.read_rounds.add(is_request.into());
+            GateAction::Send {
+                to_store_id: message.to_peer.unwrap_or_default().store_id,
+                messages: vec![message],
             }
-        }
-        self.metrics.reads_cache_miss_total.increment();
-        Ok(LeaseRead::Snapshot(snapshot))
-    }
-
-    /// Serves a point read from memory.
-    fn serve_cached(
-        &self,
-        now: Now,
-        entry: &LocalRegion,
-        snapshot: &E::Snapshot,
-        body: &ReadBody,
-    ) -> Result<LeaseRead<E::Snapshot>, ReadError> {
-        let expiry = Expiry::Local {
-            time_ms: entry.view.region_time_ms(now),
-        };
-        let (region, bytes_max) = (&entry.region, self.options.max_response_bytes);
-        let served = match body {
-            ReadBody::Raw(read) => serve_raw(&Cached(snapshot), region, read, expiry, bytes_max),
-            ReadBody::System | ReadBody::Snapshot { .. } => {
-                serve::<E>(snapshot, region, body, expiry, bytes_max)
+        });
+        messages.chain(out.released.into_iter().map(move |(entry, pending)| {
+            // The shard refuses a read that has been cancelled, or has passed its deadline.
+            match pending.abort_reason(now.monotonic) {
+                Some(_) => to_shard(now, &entry, pending),
+                None => self.read(now, &entry, pending),
             }
-        };
-        Ok(match served? {
-            Served::Response(response) => LeaseRead::Response(response),
-            Served::ClockBehind => LeaseRead::ClockBehind,
-            Served::TooLarge => LeaseRead::TooLarge,
-        })
-    }
-
-    fn read_task(
-        &self,
-        now: Now,
-        entry: &LocalRegion,
-        data_epoch: u64,
-        body: ReadBody,
-        pending: PendingRequest,
-    ) -> ReadTask {
-        ReadTask {
-            region: entry.region.clone(),
-            shard: entry.shard,
-            body,
-            expiry: Expiry::Local {
-                time_ms: entry.view.region_time_ms(now),
-            },
-            response_bytes_max: self.options.max_response_bytes,
-            deadline: pending.request.header.deadline,
-            cancellation: pending.cancellation,
-            view: entry.view.clone(),
-            data_epoch,
-            reply: pending.reply,
-        }
-    }
-
-    /// Serves a single-key get without taking an engine snapshot. A snapshot is needed only to read
-    /// the value and the region clock consistently, and the clock is irrelevant if the key is
-    /// absent or never expires. Returns `None` if the read does need a snapshot.
-    fn get_plain(
-        &self,
-        region: &Region,
-        body: &ReadBody,
-    ) -> Result<Option<RegionResponse>, ReadError> {
-        let ReadBody::Raw(ReadCommand::Get { space, key }) = body else {
-            return Ok(None);
-        };
-        let (cf, engine_key) = (keys::raw_cf(*space), keys::raw_key(*space, key));
-        let Some(stored) = self.kv.get_cached(cf, &engine_key)? else {
-            return Ok(Some(RegionResponse::Value(None)));
-        };
-        let decoded = raw_value::decode_bytes(&stored).map_err(|cause| ReadError::RawValue {
-            region_id: region.id,
-            cause,
-        })?;
-        Ok(decoded
-            .expires_at_ms
-            .is_none()
-            .then_some(RegionResponse::Value(Some(decoded.value))))
+        }))
     }
 }
 
-fn response_too_large(region: &Region, bytes_max: usize) -> Error {
-    Error::ResponseTooLarge {
-        region_id: region.id,
-        limit_bytes: bytes_max as u64,
+fn is_read(body: &RequestBody) -> bool {
+    match body {
+        RequestBody::Read(_) | RequestBody::SystemRead | RequestBody::Snapshot { .. } => true,
+        RequestBody::Write(_)
+        | RequestBody::Changes(_)
+        | RequestBody::TransferLeader { .. }
+        | admin_request!()
+        | RequestBody::SystemWrite(_) => false,
     }
 }
 
-/// Result of a read that a reader thread has served.
-#[derive(Debug)]
-pub enum ReadOutcome {
-    /// Deliver a result.
-    Reply {
-        /// Receives the result.
-        reply: Reply,
-        /// The result.
-        result: Result<RegionResponse, Error>,
-    },
-    /// Pass the read to its shard, which advances the region clock with a log entry and then
-    /// retries the read.
-    NeedsClockEntry(ReadTask),
-    /// The read failed, and the process must stop.
-    Fatal(ReadError),
-}
-
-/// Serves a read from an engine snapshot. The caller takes the snapshot first. This function then
-/// checks that the read was not cancelled and that its region's data was not replaced.
-pub fn serve_task<E: Engine>(now: Duration, snapshot: &E::Snapshot, task: ReadTask) -> ReadOutcome {
-    let refusal = task.abort_reason(now).or_else(|| task.superseded());
-    if let Some(error) = refusal {
-        return ReadOutcome::Reply {
-            reply: task.reply,
-            result: Err(error),
-        };
-    }
-    let bytes_max = task.response_bytes_max;
-    match serve::<E>(snapshot, &task.region, &task.body, task.expiry, bytes_max) {
-        Ok(Served::Response(response)) => ReadOutcome::Reply {
-            reply: task.reply,
-            result: Ok(response),
-        },
-        Ok(Served::ClockBehind) => ReadOutcome::NeedsClockEntry(task),
-        Ok(Served::TooLarge) => ReadOutcome::Reply {
-            reply: task.reply,
-            result: Err(response_too_large(&task.region, bytes_max)),
-        },
-        Err(cause) => match cause.damage() {
-            Some(damage) => ReadOutcome::Reply {
-                reply: task.reply,
-                result: Err(task.view.containment().error(damage)),
-            },
-            None => ReadOutcome::Fatal(cause),
-        },
+fn to_shard<S>(now: Now, entry: &LocalRegion, pending: PendingRequest) -> GateAction<S> {
+    (pending.cancellation.timeline).enter(Stage::Inbox, now.monotonic);
+    GateAction::ToShard {
+        shard: entry.shard,
+        pending,
     }
 }

@@ -5,8 +5,8 @@
 //!   the peer sends any message that may let another peer accept writes (a new term or a leader
 //!   transfer). If a reader sees the same generation before and after taking an engine snapshot,
 //!   the state that it checked was still valid for that snapshot.
-//! * The lease in a view is valid only for the term and leader that were published with the same
-//!   generation.
+//! * The lease and the serving term in a view are valid only for the term and leader that were
+//!   published with the same generation.
 //! * When a key leaves the region, `PeerView::range_version` changes before another peer may serve
 //!   that key. If the version is unchanged between validating a request and taking the engine
 //!   snapshot, all keys that are read belong to the region.
@@ -41,6 +41,12 @@ pub struct PeerView {
     term: AtomicU64,
     /// Peer ID of the known leader, or 0 if there is none.
     leader: AtomicU64,
+    /// The term, if this peer leads and has applied an entry of it. Otherwise 0.
+    serving_term: AtomicU64,
+    /// Version of the membership that the peer has applied.
+    conf_ver: AtomicU64,
+    /// When the gate last received a read, in seconds on the driver's clock.
+    read_at_s: AtomicU64,
     /// End of the lease in nanoseconds on the driver's clock, or 0 if there is no lease.
     lease_until: AtomicU64,
     /// Whether a read has used the lease since it was last renewed.
@@ -118,8 +124,12 @@ pub struct HeldFor {
 pub struct PeerNumbers {
     /// Version of the region's range.
     pub range_version: u64,
+    /// Version of the region's membership.
+    pub conf_ver: u64,
     /// Term of the peer.
     pub term: u64,
+    /// The term, if the peer leads and has applied an entry of it. Otherwise 0.
+    pub serving_term: u64,
     /// Peer ID of the known leader, or 0 if there is none.
     pub leader: u64,
     /// Last applied index.
@@ -206,6 +216,7 @@ impl PeerView {
     /// Increments the data epoch and the generation, and ends the lease. Must be called before the
     /// shard emits the batch that clears data.
     pub(crate) fn bump_data_epoch(&self) {
+        self.serving_term.store(0, Ordering::SeqCst);
         self.lease_until.store(0, Ordering::SeqCst);
         self.generation.fetch_add(1, Ordering::SeqCst);
         self.data_epoch.fetch_add(1, Ordering::SeqCst);
@@ -229,6 +240,29 @@ impl PeerView {
     /// Returns the last index of the log, which is published before it is acknowledged.
     pub fn last_index(&self) -> u64 {
         self.last.load(Ordering::SeqCst)
+    }
+
+    /// Returns the term if this peer leads, and has applied an entry of its own term. Until then, a
+    /// leader may lack entries that its predecessor has committed.
+    pub(crate) fn serving_term(&self) -> Option<u64> {
+        Some(self.serving_term.load(Ordering::SeqCst)).filter(|term| *term != 0)
+    }
+
+    /// Returns whether `region` has the membership that the peer has applied.
+    pub(crate) fn has_membership_of(&self, region: &Region) -> bool {
+        region.region_epoch.unwrap_or_default().conf_ver == self.conf_ver.load(Ordering::SeqCst)
+    }
+
+    pub(crate) fn note_read(&self, now: Duration) {
+        // Write only a new value, so that threads do not contend for its cache line.
+        if self.read_at_s.load(Ordering::Relaxed) != now.as_secs() {
+            self.read_at_s.store(now.as_secs(), Ordering::Relaxed);
+        }
+    }
+
+    /// Returns whether the peer has received a read in this second or the one before.
+    pub fn is_being_read(&self, now: Duration) -> bool {
+        now.as_secs() <= self.read_at_s.load(Ordering::Relaxed) + 1
     }
 
     /// Returns whether the peer's lease is valid at `now`.
@@ -283,7 +317,9 @@ impl PeerView {
         let get = |value: &AtomicU64| value.load(Ordering::Relaxed);
         PeerNumbers {
             range_version: get(&self.range_version),
+            conf_ver: get(&self.conf_ver),
             term: get(&self.term),
+            serving_term: get(&self.serving_term),
             leader: get(&self.leader),
             applied: get(&self.applied),
             committed: get(&self.committed),
@@ -369,6 +405,7 @@ impl PeerView {
         let has_new_leader = self.term.load(Ordering::Relaxed) != numbers.term
             || self.leader.load(Ordering::Relaxed) != numbers.leader;
         if has_new_leader || (lease == 0 && old_lease != 0) {
+            self.serving_term.store(0, Ordering::SeqCst);
             self.lease_until.store(0, Ordering::SeqCst);
             self.generation.fetch_add(1, Ordering::SeqCst);
             self.term.store(numbers.term, Ordering::SeqCst);
@@ -405,6 +442,8 @@ impl PeerView {
         );
         set(&self.log_bytes, numbers.log_bytes);
         set(&self.size_bytes, numbers.size_bytes);
+        set_ordered(&self.conf_ver, numbers.conf_ver);
+        set_ordered(&self.serving_term, numbers.serving_term);
         set_ordered(&self.lease_until, lease);
     }
 }

@@ -149,7 +149,12 @@ store_metrics! {
     stale_checks,
     /// Reads served under a lease.
     reads_lease,
-    /// Point reads under a lease that missed the caches and went to a reader thread.
+    /// Reads served without a lease or a read index, because a majority has confirmed the leader or
+    /// a write will.
+    reads_confirmed,
+    /// Rounds in which this store has asked another to confirm its leaders.
+    read_rounds,
+    /// Point reads that missed the caches and went to a reader thread.
     reads_cache_miss_total,
     /// Reads served after a read index.
     reads_index,

@@ -55,14 +55,14 @@ impl<E: Engine> Peer<E> {
             Ok(Route::NoLeader) => self.park(context, pending),
             Ok(Route::Here) => match &pending.request.body {
                 RequestBody::Read(_)
-                | RequestBody::Snapshot
+                | RequestBody::Snapshot { .. }
                 | RequestBody::Write(_)
                 | RequestBody::Changes(_)
                     if self.is_frozen() =>
                 {
                     self.park(context, pending);
                 }
-                RequestBody::Read(_) | RequestBody::SystemRead | RequestBody::Snapshot => {
+                RequestBody::Read(_) | RequestBody::SystemRead | RequestBody::Snapshot { .. } => {
                     self.on_read(context, pending)
                 }
                 RequestBody::Write(_) | RequestBody::SystemWrite(_) | RequestBody::Changes(_) => {

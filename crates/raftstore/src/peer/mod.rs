@@ -295,9 +295,18 @@ impl<E: Engine> Peer<E> {
         let storage = self.raft.storage();
         let first = storage.first_index().unwrap_or(0);
         let last = storage.last_index().unwrap_or(0);
+        // Planted fault: a new leader serves before it has applied its predecessor's entries.
+        let is_current =
+            self.apply_state.applied_term == self.term || planted!(ServesBeforeOwnTerm);
         let numbers = PeerNumbers {
             range_version: range_version(&self.region),
+            conf_ver: self.region.region_epoch.unwrap_or_default().conf_ver,
             term: self.term,
+            serving_term: if self.leads() && is_current {
+                self.term
+            } else {
+                0
+            },
             leader: self.leader,
             applied: self.apply_state.applied_index,
             committed: self.committed,

@@ -1,8 +1,8 @@
-//! Linearizable reads that could not be served directly under the leader's lease.
+//! Linearizable reads that the gate could not serve.
 //!
-//! 1. If the leader has acquired a lease since the read arrived, the read only waits until the
-//!    current commit index is applied locally. This wait is needed because followers may already
-//!    have served reads that include the committed entries.
+//! 1. If a majority has confirmed the read, or the leader holds a lease, the read only waits until
+//!    the current commit index is applied locally. This wait is needed because followers may
+//!    already have served reads that include the committed entries.
 //! 2. Otherwise all waiting reads share one read index round. A leader confirms its leadership with
 //!    a quorum, and a follower asks its leader.
 //! 3. A Ready delivers the round's read index.
@@ -38,10 +38,11 @@ impl<E: Engine> Peer<E> {
         if leased {
             self.view.note_lease_use();
         }
-        // Even under a lease, this leader may serve the read immediately only if it has applied all
+        let is_sure = leased || self.leads() && pending.confirmed_term == Some(self.term);
+        // Even a leader that is sure of its role may serve the read only once it has applied all
         // committed entries. A follower may already have served reads that include those entries.
-        if leased && self.committed <= self.apply_state.applied_index {
-            context.metrics.reads_lease.increment();
+        if is_sure && self.committed <= self.apply_state.applied_index {
+            pending.served_counter(context.metrics).increment();
             let task = self.read_task(context, pending);
             context.out.reads.push(task);
             return;
@@ -56,8 +57,8 @@ impl<E: Engine> Peer<E> {
             context.out.replies.push((pending.reply, Err(error)));
             return;
         }
-        if leased {
-            context.metrics.reads_lease.increment();
+        if is_sure {
+            pending.served_counter(context.metrics).increment();
             let task = self.read_task(context, pending);
             self.reads.confirmed.push((self.committed, task));
         } else {
@@ -200,7 +201,7 @@ impl<E: Engine> Peer<E> {
             RequestBody::SystemRead => ReadBody::System,
             // The Ready that confirmed the round may also have ended this peer's leadership. In
             // that case, use term 0, so that the read is refused.
-            RequestBody::Snapshot => ReadBody::Snapshot {
+            RequestBody::Snapshot { .. } => ReadBody::Snapshot {
                 term: if self.leads() { self.term } else { 0 },
             },
             other => unreachable!("a read queue holds {other:?}"),

@@ -303,7 +303,7 @@ impl<E: Engine> Peer<E> {
     ///
     /// Heartbeats must continue during a membership change, because the leader might leave the
     /// region without its followers noticing. They also continue during a merge. Region 1 never
-    /// stops them, because it needs its lease.
+    /// stops them, because every transaction depends on it.
     fn is_settled(&self, context: &StepContext<'_>) -> bool {
         context.liveness.own_boot != 0
             && self.region.id != SYSTEM_REGION_ID

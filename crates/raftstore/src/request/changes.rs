@@ -22,15 +22,14 @@ use strata_proto::stratapb::{
 };
 use strata_storage::{Cf, ReadView, keys};
 
-/// A linearizable snapshot on a region's leader.
+/// A snapshot on a region's leader. It is linearizable, unless a tentative one was requested.
 #[derive(Clone)]
 pub struct RegionSnapshot {
     /// A snapshot of the data engine. Only keys within the region may be read.
     pub view: Arc<dyn ReadView + Send + Sync>,
     /// The region's range and epoch in the snapshot.
     pub region: Arc<Region>,
-    /// The term in which the snapshot was taken. This store's peer was the leader of that term at
-    /// some point after the snapshot was requested.
+    /// The term in which the snapshot was taken, and in which this store's peer leads.
     pub term: u64,
 }
 

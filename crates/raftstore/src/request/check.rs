@@ -150,7 +150,7 @@ fn check_keys(body: &RequestBody, region: &Region) -> Result<(), Error> {
             .iter()
             .try_for_each(|command| check_command_keys(region, command)),
         RequestBody::Read(_)
-        | RequestBody::Snapshot
+        | RequestBody::Snapshot { .. }
         | RequestBody::Changes(_)
         | RequestBody::TransferLeader { .. }
         | admin_request!()

@@ -73,7 +73,12 @@ pub enum RequestBody {
     /// command.
     Write(Vec<DataCommand>),
     /// Takes a snapshot on the leader. Response: [`RegionResponse::Snapshot`].
-    Snapshot,
+    Snapshot {
+        /// Whether the snapshot may come from a leader that has been replaced without knowing it,
+        /// which saves a round trip. The caller may then rely on it only after changes have been
+        /// replicated in its term, or a snapshot that is not tentative has had the same term.
+        is_tentative: bool,
+    },
     /// Replicates engine writes that the leader has computed from a snapshot, as transactions do.
     /// Response: [`RegionResponse::Written`].
     Changes(Box<Changes>),

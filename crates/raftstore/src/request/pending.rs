@@ -12,6 +12,7 @@ use strata_proto::metapb::Region;
 
 use crate::error::Error;
 use crate::local_regions::{PeerView, range_version};
+use crate::metrics::{Counter, StoreMetrics};
 use crate::request::{Cancellation, ReadCommand, Reply, Request};
 
 /// A request that waits to be served.
@@ -32,9 +33,20 @@ pub struct PendingRequest {
     /// A write's position in the queue of the shard's `Throttle`, or 0 if the write does not have
     /// to wait.
     pub ticket: u64,
+    /// The term in which a majority has confirmed this store's leadership since the request
+    /// arrived. In that term, the request is served as if the leader held a lease.
+    pub confirmed_term: Option<u64>,
 }
 
 impl PendingRequest {
+    /// Returns the counter for this read if it is served without a read index.
+    pub(crate) fn served_counter<'a>(&self, metrics: &'a StoreMetrics) -> &'a Counter {
+        match self.confirmed_term {
+            Some(_) => &metrics.reads_confirmed,
+            None => &metrics.reads_lease,
+        }
+    }
+
     /// Returns an error if the request was cancelled or has passed its deadline, in which case it
     /// must not be started.
     pub(crate) fn abort_reason(&self, now: Duration) -> Option<Error> {

@@ -11,7 +11,7 @@ use std::time::Duration;
 /// The stages in the order in which requests pass them. Each request skips some.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Stage {
-    /// A request that is still in this stage when the gate returns is a lease read.
+    /// A request that is still in this stage when the gate returns was read by the gate.
     Gate,
     Inbox,
     ReadIndex,

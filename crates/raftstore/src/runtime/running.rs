@@ -12,10 +12,13 @@ use strata_proto::raft_serverpb::RaftMessage;
 use strata_proto::stratapb::SnapshotMeta;
 use strata_storage::snapshot::{SnapshotEngine, SnapshotError, SnapshotManager};
 use strata_storage::{Cf, Engine, EngineError, EnginePressure, Engines, keys};
+use tokio::runtime::Handle;
+use tokio::sync::{Notify, oneshot};
 
 use super::applier::{Applier, ApplyMail, ApplyThread};
 use super::clock::{Clock, monotonic};
-use super::inbox::{Inbox, ShardMail, message_weight, request_clock_entry, request_weight};
+use super::gate_task::GateDriver;
+use super::inbox::{Inbox, ShardMail, message_weight};
 use super::log_gc::{FlushLimits, run_log_gc_worker};
 use super::log_writer::{LogMail, run_log_writer};
 use super::mailbox::{MailReceiver, mailbox};
@@ -23,11 +26,11 @@ use super::readers::Readers;
 use super::reclaim::ReclaimThread;
 use super::region_jobs::{SnapshotPace, run_region_worker};
 use super::shard_task::{ApplyLane, ShardTask};
-use super::threads::{PanicGuard, send_event, stop_process};
+use super::threads::{PanicGuard, send_event};
 use super::{Dependencies, ReadJob, RegionState, StartError, StoreApi, Transport};
 use crate::apply::ApplyShard;
 use crate::error::Error;
-use crate::gate::{Gate, GateAction};
+use crate::gate::Gate;
 use crate::held_logs::HeldLogs;
 use crate::local_regions::{LocalRegion, LocalRegions, find_peer};
 use crate::message::job::RegionJob;
@@ -49,7 +52,9 @@ pub(super) struct Running<E: SnapshotEngine> {
     clock: Clock,
     options: StoreOptions,
     engines: Engines<E>,
-    gate: Gate<E>,
+    front: Arc<GateDriver<E>>,
+    /// Dropping this sender stops the gate's task.
+    gate_stop: Mutex<Option<oneshot::Sender<()>>>,
     inboxes: Vec<Inbox>,
     readers: Arc<Readers<E>>,
     snapshots: SnapshotManager<E::Files>,
@@ -64,7 +69,7 @@ pub(super) struct Running<E: SnapshotEngine> {
     /// The reclaim thread. It is joined last, because it may be waiting for a compaction, and that
     /// compaction is cancelled only when the engine shuts down.
     reclaim_thread: Mutex<Option<JoinHandle<()>>>,
-    /// Closes when the tasks of all shards have finished.
+    /// Closes when the tasks of the gate and of all shards have finished.
     shards_ended: Receiver<()>,
     /// The threads, in the order in which they were started.
     threads: Mutex<Vec<JoinHandle<()>>>,
@@ -126,6 +131,18 @@ impl<E: SnapshotEngine> Running<E> {
             .unzip();
         let logger = dependencies.logger.clone();
         let readers = Readers::start(&engines, options.read_threads, &inboxes, &logger)?;
+        let readers = Arc::new(readers);
+        let front = Arc::new(GateDriver {
+            gate,
+            clock: clock.clone(),
+            inboxes: inboxes.clone(),
+            readers: readers.clone(),
+            transport: dependencies.transport.clone(),
+            park_time: options.park_time,
+            metrics: metrics.clone(),
+            logger: logger.clone(),
+            needs_flush: Notify::new(),
+        });
         let (store, requests) = unbounded();
         let (region_jobs_in, region_jobs) = unbounded();
         let (log_gc_in, log_gc) = unbounded();
@@ -141,15 +158,16 @@ impl<E: SnapshotEngine> Running<E> {
             clock,
             options,
             engines,
-            gate,
+            front,
             inboxes,
-            readers: Arc::new(readers),
+            readers,
             snapshots,
             senders: Mutex::new(Some(senders)),
             metrics,
             held_logs,
             snapshot_budget: SnapshotBudget::default(),
             logger,
+            gate_stop: Mutex::default(),
             reclaim_stop: Mutex::default(),
             reclaim_thread: Mutex::default(),
             shards_ended,
@@ -227,9 +245,21 @@ impl<E: SnapshotEngine> Running<E> {
             };
             self.spawn(format!("apply-{index}"), move || thread.run())?;
         }
+        self.start_gate(&dependencies.runtime, senders.ended.clone());
         self.start_store_fsm(fsm, receivers.requests)?;
         self.start_workers(receivers.region_jobs, receivers.log_gc)?;
         self.start_reclaim()
+    }
+
+    fn start_gate(&self, runtime: &Handle, ended: Sender<()>) {
+        let (stop, stopped) = oneshot::channel();
+        *self.gate_stop.lock() = Some(stop);
+        let (front, tick_interval) = (self.front.clone(), self.options.tick_interval);
+        let guards = (self.guard("gate".to_owned()), ended);
+        runtime.spawn(async move {
+            let _guards = guards;
+            front.run(tick_interval, stopped).await;
+        });
     }
 
     fn applier(&self, shard: ApplyShard) -> Arc<Applier<E>> {
@@ -255,7 +285,7 @@ impl<E: SnapshotEngine> Running<E> {
             &self.options,
             self.engines.kv.clone(),
             self.snapshots.clone(),
-            self.gate.local_regions().clone(),
+            self.front.gate.local_regions().clone(),
         );
         let (inboxes, logger) = (self.inboxes.clone(), self.logger.clone());
         let metrics = self.metrics.clone();
@@ -297,7 +327,7 @@ impl<E: SnapshotEngine> Running<E> {
         *self.reclaim_stop.lock() = Some(stop);
         let thread = ReclaimThread {
             kv: self.engines.kv.clone(),
-            local_regions: self.gate.local_regions().clone(),
+            local_regions: self.front.gate.local_regions().clone(),
             inboxes: self.inboxes.clone(),
             clock: self.clock.clone(),
             interval: self.options.expiry_interval,
@@ -365,6 +395,10 @@ impl<E: SnapshotEngine> Running<E> {
     fn stop(&self) {
         // A worker may be waiting for a compaction.
         self.engines.kv.pace_flushes(false);
+        // The shards fail the reads that wait in the gate.
+        self.front.gate.set_admitted(false);
+        self.front.flush();
+        drop(self.gate_stop.lock().take());
         for inbox in &self.inboxes {
             // This fails if the shard has already stopped.
             let _ = inbox.sender.send(ShardMail::Stop);
@@ -376,18 +410,6 @@ impl<E: SnapshotEngine> Running<E> {
         for thread in self.threads.lock().drain(..) {
             // Ignore the result: a panic in the thread would already have stopped the process.
             let _ = thread.join();
-        }
-    }
-
-    fn to_shard(&self, shard: usize, pending: crate::request::pending::PendingRequest) {
-        let weight = request_weight(&pending);
-        let refused = self.inboxes[shard].offer(weight, ShardMail::Request(Box::new(pending)));
-        if let Err(ShardMail::Request(pending)) = refused {
-            self.metrics.requests_busy.increment();
-            pending.reply.deliver(Err(Error::ServerIsBusy {
-                reason: "the shard's inbox is full",
-                backoff_ms: self.options.park_time.as_millis() as u64,
-            }));
         }
     }
 
@@ -408,16 +430,8 @@ fn lane<E: Engine>(applier: &Arc<Applier<E>>, thread: &Sender<ApplyMail>) -> App
 
 impl<E: SnapshotEngine> StoreApi for Running<E> {
     fn execute(&self, request: Request, reply: ReplyFn) -> RequestToken {
-        let (token, action) = (self.gate).admit(self.clock.now(), request, Reply::new(reply));
-        match action {
-            GateAction::Reply { reply, result } => reply.deliver(result),
-            GateAction::ToShard { shard, pending } => self.to_shard(shard, pending),
-            GateAction::Read { snapshot, task } => self.readers.read(Some(snapshot), task),
-            GateAction::NeedsClockEntry(task) => {
-                request_clock_entry(&self.inboxes[task.shard], task)
-            }
-            GateAction::Fatal(cause) => stop_process(&self.logger, &cause.to_string()),
-        }
+        let (token, action) = (self.front.gate).admit(self.clock.now(), request, Reply::new(reply));
+        self.front.execute(action);
         token
     }
 
@@ -443,7 +457,12 @@ impl<E: SnapshotEngine> StoreApi for Running<E> {
 
     fn deliver(&self, messages: Vec<RaftMessage>) {
         let mut by_shard: Vec<Vec<RaftMessage>> = self.inboxes.iter().map(|_| vec![]).collect();
-        for message in messages {
+        let mut rounds = Vec::new();
+        for mut message in messages {
+            if let Some(round) = message.strata_read_round.take() {
+                rounds.push((message.from_peer.unwrap_or_default().store_id, *round));
+                continue;
+            }
             by_shard[shard_of(message.region_id, self.inboxes.len())].push(message);
         }
         for (inbox, messages) in self.inboxes.iter().zip(by_shard) {
@@ -452,6 +471,10 @@ impl<E: SnapshotEngine> StoreApi for Running<E> {
             if count > 0 && inbox.offer(weight, mail).is_err() {
                 self.metrics.messages_dropped_full.add(count as u64);
             }
+        }
+        for (from, round) in rounds {
+            let actions = self.front.gate.on_round(self.clock.now(), from, round);
+            actions.for_each(|action| self.front.execute(action));
         }
     }
 
@@ -488,21 +511,22 @@ impl<E: SnapshotEngine> StoreApi for Running<E> {
         meta: &SnapshotMeta,
         to_peer: &Peer,
     ) -> Result<SnapshotGrant, SnapshotError> {
-        check_offer(&self.gate.local_regions().load(), meta, to_peer)?;
+        check_offer(&self.front.gate.local_regions().load(), meta, to_peer)?;
         let received = self.snapshots.received_bytes(meta);
         self.snapshot_budget.take(meta, received, to_peer)
     }
 
     fn local_regions(&self) -> Arc<LocalRegions> {
-        self.gate.local_regions().load()
+        self.front.gate.local_regions().load()
     }
 
     fn leader_of(&self, region_id: u64) -> Option<Peer> {
-        self.gate.local_regions().entry(region_id)?.leader()
+        self.front.gate.local_regions().entry(region_id)?.leader()
     }
 
     fn region_state(&self, region_id: u64) -> Option<RegionState> {
-        self.gate
+        self.front
+            .gate
             .local_regions()
             .entry(region_id)
             .map(|entry| state_of(&entry))
@@ -513,6 +537,7 @@ impl<E: SnapshotEngine> StoreApi for Running<E> {
     }
 
     fn set_admitted(&self, admitted: bool) {
+        self.front.gate.set_admitted(admitted);
         self.to_all_shards(|| ShardEvent::Admitted(admitted));
     }
 

@@ -394,7 +394,7 @@ impl<E: Engine> Shard<E> {
     fn on_request(&mut self, now: Now, mut pending: PendingRequest) {
         pending.taken = now.monotonic;
         let stage = match pending.request.body {
-            RequestBody::Read(_) | RequestBody::Snapshot | RequestBody::SystemRead => {
+            RequestBody::Read(_) | RequestBody::Snapshot { .. } | RequestBody::SystemRead => {
                 Stage::ReadIndex
             }
             _ => Stage::Propose,

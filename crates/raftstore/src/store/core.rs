@@ -8,6 +8,7 @@
 use std::sync::Arc;
 
 use strata_proto::metapb;
+use strata_proto::raft_serverpb::RaftMessage;
 use strata_proto::stratapb::SnapshotMeta;
 use strata_storage::Engines;
 use strata_storage::snapshot::{SnapshotEngine, SnapshotError, SnapshotManager};
@@ -50,6 +51,8 @@ pub struct StoreCore<E: SnapshotEngine> {
     snapshots: SnapshotManager<E::Files>,
     fsm: StoreFsm<E>,
     gate: Gate<E>,
+    /// Whether the next flush includes the gate.
+    is_gate_due: bool,
     shards: Vec<Shard<E>>,
     apply_shards: Vec<ApplyShard>,
     /// For each apply shard, whether it has tasks left over that did not fit in its last batch.
@@ -92,6 +95,7 @@ impl<E: SnapshotEngine> StoreCore<E> {
             snapshots,
             fsm,
             gate,
+            is_gate_due: false,
             shards,
             has_remaining_tasks: vec![false; apply_shards.len()],
             apply_shards,
@@ -161,6 +165,11 @@ impl<E: SnapshotEngine> StoreCore<E> {
         &self.shards
     }
 
+    /// Returns whether an admitted read waits for the next step.
+    pub fn is_gate_due(&self) -> bool {
+        self.is_gate_due
+    }
+
     /// Handles one event and returns its effects.
     pub fn handle(&mut self, now: Now, event: StoreEvent) -> Vec<StoreEffect> {
         self.handle_all(now, [event])
@@ -198,6 +207,15 @@ impl<E: SnapshotEngine> StoreCore<E> {
         #[cfg(feature = "planted-faults")]
         strata_planted_faults::show_wall_ms(now.wall_ms);
         match event {
+            StoreEvent::Message(RaftMessage {
+                strata_read_round: Some(round),
+                from_peer: Some(from),
+                ..
+            }) => {
+                for action in Vec::from_iter(self.gate.on_round(now, from.store_id, *round)) {
+                    self.follow_gate(now, action, effects);
+                }
+            }
             StoreEvent::Message(message) => {
                 let shard = shard_of(message.region_id, self.shards.len());
                 self.shards[shard].handle(now, ShardEvent::Message(Box::new(message)));
@@ -205,7 +223,10 @@ impl<E: SnapshotEngine> StoreCore<E> {
             StoreEvent::Request { request, reply } => {
                 self.admit(now, request, reply, effects).detach();
             }
-            StoreEvent::Tick => self.each_shard(now, || ShardEvent::Tick),
+            StoreEvent::Tick => {
+                self.is_gate_due = true;
+                self.each_shard(now, || ShardEvent::Tick);
+            }
             StoreEvent::LogPersisted { shard, number } => {
                 self.shards[shard].handle(now, ShardEvent::LogPersisted { number });
             }
@@ -228,6 +249,7 @@ impl<E: SnapshotEngine> StoreCore<E> {
                 self.each_shard(now, || ShardEvent::Unreachable { store_id });
             }
             StoreEvent::Admitted(admitted) => {
+                self.gate.set_admitted(admitted);
                 self.each_shard(now, || ShardEvent::Admitted(admitted));
             }
             StoreEvent::Containment(mode) => self.each_shard(now, || ShardEvent::Containment(mode)),
@@ -293,7 +315,25 @@ impl<E: SnapshotEngine> StoreCore<E> {
         effects: &mut Vec<StoreEffect>,
     ) -> RequestToken {
         let (token, action) = self.gate.admit(now, request, reply);
+        self.follow_gate(now, action, effects);
+        token
+    }
+
+    fn follow_gate(
+        &mut self,
+        now: Now,
+        action: GateAction<E::Snapshot>,
+        effects: &mut Vec<StoreEffect>,
+    ) {
         match action {
+            GateAction::Flush => self.is_gate_due = true,
+            GateAction::Send {
+                to_store_id,
+                messages,
+            } => effects.push(StoreEffect::Send {
+                to_store_id,
+                messages,
+            }),
             GateAction::Reply { reply, result } => {
                 effects.push(StoreEffect::Reply { reply, result });
             }
@@ -304,7 +344,6 @@ impl<E: SnapshotEngine> StoreCore<E> {
             GateAction::NeedsClockEntry(task) => self.request_clock_entry(now, task),
             GateAction::Fatal(cause) => effects.push(StoreEffect::Fatal(cause.to_string())),
         }
-        token
     }
 
     fn serve(
@@ -411,6 +450,11 @@ impl<E: SnapshotEngine> StoreCore<E> {
     }
 
     fn flush(&mut self, now: Now, effects: &mut Vec<StoreEffect>) {
+        if std::mem::take(&mut self.is_gate_due) {
+            for action in Vec::from_iter(self.gate.flush(now)) {
+                self.follow_gate(now, action, effects);
+            }
+        }
         // The store FSM responds immediately. Its responses may cause more actions, so keep
         // flushing the shards until there are no more responses.
         let mut has_responses = true;

@@ -147,11 +147,10 @@ settings! {
         /// Maximum difference in clock rate between two nodes, as a fraction. Leader leases are
         /// shortened by this fraction of the minimum election timeout.
         max_clock_drift: f64 = "raft.max-clock-drift", "0.1", "0.01" ..= "0.5";
-        /// `lease`: a leader serves reads locally while it holds a lease. `quorum`: it confirms
-        /// every read and timestamp with a majority first. Use `quorum` on virtual machines that
-        /// may be paused, saved or live-migrated: their clocks stop, so a lease does not expire in
-        /// time.
-        read_mode: ReadMode = "raft.read-mode", "lease", "lease" ..= "quorum";
+        /// `quorum`: a majority confirms every read and timestamp. `lease`: a leader trusts its
+        /// clock instead, which saves a round trip. Do not use `lease` on virtual machines that may
+        /// be paused, saved or live-migrated: their clocks stop, so reads can be stale afterwards.
+        read_mode: ReadMode = "raft.read-mode", "quorum", "lease" ..= "quorum";
         /// A replica without a leader for this long asks its peers whether it is still a member,
         /// and destroys itself if not. It asks the scheduler after 30s.
         peer_stale_time: Duration = "raft.peer-stale-time", "2h", "1m" ..= "24h";

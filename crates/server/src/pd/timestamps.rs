@@ -26,7 +26,7 @@ use crate::rpc::forwarding::status;
 pub(crate) type TsoStream = BoxStream<TsoResponse>;
 type ResponseSender = mpsc::Sender<Result<TsoResponse, Status>>;
 
-/// Maximum number of requests that share one lease check.
+/// Maximum number of requests that share one check of the leadership.
 const REQUESTS_PER_ROUND: usize = 256;
 /// Number of responses that are buffered for a slow client. When the buffer is full, the node stops
 /// reading that client's requests.

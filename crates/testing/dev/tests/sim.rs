@@ -27,7 +27,10 @@ fn sim_runs_seeds_and_prints_coverage_counters() {
     let line: serde_json::Value = serde_json::from_slice(&done.stdout).expect("one JSON value");
     assert_eq!(line["seeds"], 3);
     assert_eq!(line["failed"], 0);
-    assert!(line["counters"]["lease reads"].as_u64() > Some(0), "{line}");
+    assert!(
+        line["counters"]["confirmed reads"].as_u64() > Some(0),
+        "{line}"
+    );
 }
 
 #[test]

@@ -5,7 +5,7 @@
 //! way, but is not used here, because its fault injection and checkers would dominate the
 //! instruction count.
 //!
-//! The clocks advance only in [`Cluster::tick`]. Leases therefore never expire, and unrelated ticks
+//! The clocks advance only in [`Cluster::tick`]. Nothing therefore times out, and unrelated ticks
 //! never add to a path's instruction count.
 
 use std::sync::Arc;
@@ -28,7 +28,7 @@ use strata_storage::{Durability, Engine, Engines, MemEngine};
 const STORES: [u64; 3] = [1, 2, 3];
 /// Number of user regions, as in a new cluster.
 pub const REGIONS: u32 = 6;
-/// Maximum number of ticks until all regions have leaders that hold leases.
+/// Maximum number of ticks until all regions have leaders that serve reads.
 const ELECTION_TICKS_MAX: u64 = 200;
 /// Monotonic time at the start.
 const START: Duration = Duration::from_secs(1000);
@@ -57,7 +57,7 @@ struct Store {
     inbox: Vec<StoreEvent>,
 }
 
-/// A cluster whose regions all have leaders with leases.
+/// A cluster whose regions all have leaders that serve reads.
 pub struct Cluster {
     stores: Vec<Store>,
     regions: Vec<Region>,
@@ -195,19 +195,19 @@ impl Cluster {
     fn elect(&mut self) -> anyhow::Result<()> {
         for _ in 0..ELECTION_TICKS_MAX {
             self.tick()?;
-            if self.regions.iter().all(|region| self.has_lease(region.id)) {
+            if self.regions.iter().all(|region| self.is_served(region.id)) {
                 return Ok(());
             }
         }
         bail!("no leaders within {ELECTION_TICKS_MAX} ticks");
     }
 
-    fn has_lease(&self, region_id: u64) -> bool {
+    fn is_served(&self, region_id: u64) -> bool {
         let Ok(index) = self.leader(region_id) else {
             return false;
         };
         let entry = self.core(index).local_regions().entry(region_id);
-        entry.is_some_and(|entry| entry.view.holds_lease(self.now.monotonic))
+        entry.is_some_and(|entry| entry.view.numbers().serving_term != 0)
     }
 
     fn send_messages(&mut self, to: u64, messages: Vec<RaftMessage>) -> anyhow::Result<()> {
@@ -273,6 +273,7 @@ fn start(spec: &ClusterSpec, id: u64, now: Now) -> anyhow::Result<Store> {
     write_bootstrap(&engines, &spec.ident(id, id), &spec.layout())?;
     let options = StoreOptions {
         seed: id,
+        cluster_level: strata_raftstore::ClusterLevel::new(strata_raftstore::KNOWN_LEVEL),
         log_gc_tick_interval: NEVER,
         report_interval: NEVER,
         sweep_interval: NEVER,

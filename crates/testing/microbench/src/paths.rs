@@ -14,7 +14,7 @@ use crate::raft_log::RaftLogWrite;
 use crate::rocks::{RocksGet, RocksWrite};
 use crate::secure_server;
 use crate::server::{self, Call};
-use crate::store::{LeaseGet, StorePut};
+use crate::store::{StoreGet, StorePut};
 use crate::transfer::Transfer;
 
 /// A benchmark of one hot path, set up and ready to run.
@@ -89,8 +89,8 @@ pub static PATHS: [PathEntry; 19] = [
     PathEntry {
         name: "store-get",
         operations: 4096,
-        operation: "a get under the leader's lease, from the gate to the response",
-        prepare: |_| Ok(Box::new(LeaseGet::new()?)),
+        operation: "a get that a follower confirms, from the gate to the response",
+        prepare: |_| Ok(Box::new(StoreGet::new()?)),
     },
     PathEntry {
         name: "server-put",

@@ -165,15 +165,15 @@ impl HotPath for StorePut {
     }
 }
 
-/// Benchmarks gets of existing keys under the leader's lease.
-pub struct LeaseGet {
+/// Benchmarks gets of existing keys that a follower confirms.
+pub struct StoreGet {
     cluster: Cluster,
     target: Target,
     good: GoodResponses,
     sent: u64,
 }
 
-impl LeaseGet {
+impl StoreGet {
     /// Starts a cluster and writes all keys.
     ///
     /// # Errors
@@ -191,7 +191,7 @@ impl LeaseGet {
     }
 }
 
-impl HotPath for LeaseGet {
+impl HotPath for StoreGet {
     fn run(&mut self, operations: u64) -> anyhow::Result<()> {
         for _ in 0..operations {
             let request = self.target.get(&self.cluster, self.sent);
@@ -206,8 +206,8 @@ impl HotPath for LeaseGet {
     fn check(&self, operations: u64) -> anyhow::Result<()> {
         self.good.check(operations)?;
         let metrics = self.cluster.core(self.target.leader).metrics();
-        let reads = metrics.reads_lease.get();
-        ensure!(reads == operations, "{reads} reads under the lease");
+        let reads = metrics.reads_confirmed.get();
+        ensure!(reads == operations, "{reads} confirmed reads");
         Ok(())
     }
 }

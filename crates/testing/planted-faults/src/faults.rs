@@ -281,6 +281,12 @@ faults! {
     SourceVersionIgnored = "source's version lost by a merge",
     /// Regions merge across a protected boundary.
     ProtectedBoundaryIgnored = "protected boundary merged",
+    /// A store confirms the term of a leader although its own peer is in a later one.
+    RoundIgnoresTerm = "round ignores the term",
+    /// A round also confirms the reads that arrived after it was sent.
+    ReadJoinsEarlierRound = "read joins an earlier round",
+    /// A new leader serves confirmed reads before it has applied an entry of its own term.
+    ServesBeforeOwnTerm = "serve before an entry of the own term",
     ;
     /// A transactional command's writes are proposed even if the region's version has changed since
     /// it took its snapshot.
@@ -304,6 +310,8 @@ faults! {
     /// A merge widens a region while GC searches it for locks. The GC round counts the added range
     /// as resolved, although it has not searched that range.
     WidenedRangeResolved = "merged range reported as resolved without a search",
+    /// A command that writes nothing responds from a snapshot that no majority has confirmed.
+    TentativeSnapshotTrusted = "tentative snapshot trusted",
 }
 
 impl Fault {

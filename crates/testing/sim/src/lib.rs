@@ -36,7 +36,7 @@
 //!   the newest one. Scripted tests cover the rebuild.
 //! * Free space and write pressure are injected, not computed, and stores hold too little data for
 //!   the guard on the API v1 mode.
-//! * Nothing runs between the two checks of a lease read, and only a disk error can separate the
+//! * Nothing runs between the two checks of a read in the gate, and only a disk error can separate the
 //!   two writes that delete compacted entries.
 //! * A node that replaces its damaged store gets a new address, and moves no files. Process tests
 //!   cover those steps.

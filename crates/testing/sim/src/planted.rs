@@ -27,6 +27,11 @@ impl Plan {
             _ if (Fault::ChangesInAnotherTerm..=Fault::MaximumExpiresLiveLock).contains(&fault) => {
                 Plan::draw_txn(seed)
             }
+            Fault::LeaseReadAfterTransfer => {
+                let mut plan = Plan::draw(seed);
+                plan.settings.lease_reads = true;
+                plan
+            }
             _ => Plan::draw(seed),
         }
     }

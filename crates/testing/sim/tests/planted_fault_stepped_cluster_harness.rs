@@ -102,7 +102,7 @@ fn planted_fault_stepped_cluster_harness_finds_skipped_command() {
 #[test]
 fn planted_fault_stepped_cluster_harness_finds_excess_clock_drift() {
     let run = |seed| {
-        let mut cluster = started(3, seed);
+        let mut cluster = common::started_with_leases(3, seed);
         move_leader(&mut cluster, "k", 1);
         cluster.put("k", "old");
         // Wait for a round of heartbeats, which starts the lease.
@@ -343,6 +343,31 @@ fn planted_fault_that_lets_a_sleeping_leader_keep_its_lease_is_detected() {
     assert!(breaks(Fault::QuietLeaderKeepsLease, scenario));
 }
 
+type ReadScenario = fn(u64) -> bool;
+
+const READ_FAULTS: &[(Fault, ReadScenario)] = &[
+    (
+        Fault::RoundIgnoresTerm,
+        common::read_rounds::deposed_leader_is_declined,
+    ),
+    (
+        Fault::ReadJoinsEarlierRound,
+        common::read_rounds::late_response_confirms_no_later_read,
+    ),
+    (
+        Fault::ServesBeforeOwnTerm,
+        common::read_rounds::new_leader_waits_for_its_first_entry,
+    ),
+];
+
+#[test]
+fn planted_faults_in_the_confirmation_of_reads_are_detected() {
+    for &(fault, scenario) in READ_FAULTS {
+        assert!((0..4).all(scenario), "without {fault:?}");
+        assert!(breaks(fault, scenario), "{fault:?}");
+    }
+}
+
 #[test]
 fn planted_fault_that_lets_a_leaderless_peer_sleep_is_detected() {
     let scenario = common::sleep::regions_elect_after_a_power_cut;
@@ -567,6 +592,7 @@ fn every_fault_that_needs_a_dedicated_scenario_has_a_test() {
                 .map(|(fault, _)| *fault)
                 .chain(others)
                 .chain(tested)
+                .chain(READ_FAULTS.iter().map(|(fault, _)| *fault))
         ),
         Fault::DIRECTED
     );

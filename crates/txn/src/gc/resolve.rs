@@ -11,7 +11,6 @@ use strata_raftstore::ReadClass;
 
 use super::STEP_TIME;
 use crate::command::resolve_lock::find;
-use crate::concurrency::Scope;
 use crate::error::{Result, locked};
 use crate::mvcc::Api;
 use crate::service::{Target, TxnService, groups};
@@ -32,7 +31,7 @@ impl TxnService {
         let region = match planted!(RoundWithoutBarrier) {
             true => self.snapshot(&target(Api::V1)).await?.store.region,
             false => {
-                self.latch(&target(Api::V1), Scope::Region, 0)
+                self.latch_region(&target(Api::V1))
                     .await?
                     .snapshot
                     .store

@@ -22,7 +22,7 @@ use strata_storage::{keys, read_apply_state, read_region_state};
 use super::admit::STORED_KEY_BYTES_MAX;
 use super::{Snapshot, Target, TxnService};
 use crate::command::changes::{self, Locks, api_of, boundaries, records_max};
-use crate::concurrency::{KeySet, Scope};
+use crate::concurrency::KeySet;
 use crate::error::{Error, Refusal, Result};
 use crate::host::within;
 use crate::mvcc::{Api, Reader};
@@ -125,7 +125,7 @@ impl TxnService {
         let (snapshot, locks) = if request.resume.is_some() {
             (self.snapshot(&target).await?, None)
         } else if request.is_recopy && !planted!(RecopyWithoutLatch) {
-            let snapshot = self.latch(&target, Scope::Region, 0).await?.snapshot;
+            let snapshot = self.latch_region(&target).await?.snapshot;
             (snapshot, None)
         } else {
             let (snapshot, locks) = self.resolved_snapshot(&target, &request).await?;

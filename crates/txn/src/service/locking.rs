@@ -221,9 +221,16 @@ impl TxnService {
                             demand.send_back(now);
                         }
                     }
-                    return Err(error);
+                    return self.confirm(target, latched).await.and(Err(error));
                 }
             };
+            if now >= until {
+                return self
+                    .confirm(target, latched)
+                    .await
+                    .and(Err(locked(lock).into()));
+            }
+            // A wait needs no confirmed snapshot. It can outlast the leadership in any case.
             let (since, entry) = (now, wait_entry(txn, &lock));
             let mut latched = Some(latched);
             if planted!(EnqueuedAfterLatch) {
@@ -238,8 +245,7 @@ impl TxnService {
                 })
                 .await;
             }
-            let wait = (since < until).then(|| self.waiters.enqueue(ticket, entry, since));
-            let Some(mut wait) = wait.flatten() else {
+            let Some(mut wait) = self.waiters.enqueue(ticket, entry, since) else {
                 return Err(locked(lock).into());
             };
             if let Some(demand) = &demand {

@@ -14,7 +14,6 @@ use strata_raftstore::ReadClass;
 use super::admit::{check_commit_order, check_in_region};
 use super::{Target, TxnService};
 use crate::command::resolve_lock::{self, Resolution, Resolutions, Source};
-use crate::concurrency::Scope;
 use crate::error::{Error, Refusal, Result};
 use crate::host::{Request, Response};
 use crate::mvcc::Api;
@@ -97,7 +96,7 @@ impl TxnService {
         if has_cancelled && keys.is_empty() {
             // Wait until in-flight lock writes are applied, so that the search below finds these
             // locks in its snapshot.
-            self.latch(target, Scope::Region, 0).await?;
+            self.latch_region(target).await?;
         }
         let release = Resolutions::from([(start_ts, Resolution::Release(up_to))]);
         self.resolve(target, keys, release, Source::Client, Timestamp::MAX)
@@ -202,7 +201,7 @@ impl TxnService {
         if request.notify_only {
             // The latch only awaits pending deletions. Release it at once, because a read grant
             // suffices for this request, which must not block writers while its scan is queued.
-            let snapshot = self.latch(target, Scope::Region, 0).await?.snapshot;
+            let snapshot = self.latch_region(target).await?.snapshot;
             let holds_data = self.compute(
                 &snapshot,
                 ReadClass::Scan,
@@ -222,7 +221,7 @@ impl TxnService {
         };
         // Latch the whole region. Otherwise a prewrite could be computed before the deletion but
         // applied after it, and would leave a lock without its value.
-        let latched = self.latch(target, Scope::Region, 0).await?;
+        let latched = self.latch_region(target).await?;
         let computed = self.compute(
             &latched.snapshot,
             ReadClass::Scan,

@@ -1,4 +1,10 @@
 //! The steps that commands are made of: latches, a snapshot, the computation, and replication.
+//!
+//! A leader that has been replaced without knowing it has stale data, so a snapshot normally waits
+//! until a majority has confirmed the leader. A command that writes keys saves that round trip with
+//! a *tentative* snapshot: its changes are replicated only in the snapshot's term, which is proof
+//! enough. If it fails or changes nothing, it must [confirm](TxnService::confirm) the snapshot
+//! before it responds.
 
 use std::pin::pin;
 
@@ -60,10 +66,18 @@ fn stopping() -> Error {
 impl TxnService {
     /// Takes a linearizable snapshot, without first synchronizing with region 1.
     pub(crate) async fn store_snapshot(&self, target: &Target) -> Result<RegionSnapshot> {
+        self.request_snapshot(target, false).await
+    }
+
+    async fn request_snapshot(
+        &self,
+        target: &Target,
+        is_tentative: bool,
+    ) -> Result<RegionSnapshot> {
         let (reply, response) = oneshot::channel();
         let request = Request {
             header: target.header.clone(),
-            body: RequestBody::Snapshot,
+            body: RequestBody::Snapshot { is_tentative },
         };
         self.host
             .execute(request, Box::new(move |result| drop(reply.send(result))));
@@ -74,10 +88,14 @@ impl TxnService {
     }
 
     pub(crate) async fn snapshot(&self, target: &Target) -> Result<Snapshot> {
+        self.synced_snapshot(target, false).await
+    }
+
+    async fn synced_snapshot(&self, target: &Target, is_tentative: bool) -> Result<Snapshot> {
         let store = waiting(
             &*self.host,
             Wait::Snapshot,
-            pin!(self.store_snapshot(target)),
+            pin!(self.request_snapshot(target, is_tentative)),
         )
         .await?;
         let safe = self.sync_leader(target, &store).await?;
@@ -88,12 +106,18 @@ impl TxnService {
         })
     }
 
+    /// Latches the whole region, and then takes a linearizable snapshot.
+    pub(crate) async fn latch_region(&self, target: &Target) -> Result<Latched> {
+        self.latch(target, Scope::Region, 0, false).await
+    }
+
     /// Acquires latches, and then takes a snapshot. `bytes` is the size of the request.
-    pub(crate) async fn latch(
+    async fn latch(
         &self,
         target: &Target,
         scope: Scope,
         bytes: usize,
+        is_tentative: bool,
     ) -> Result<Latched> {
         let early = match planted!(SnapshotBeforeLatches) {
             true => Some(self.snapshot(target).await?),
@@ -115,12 +139,12 @@ impl TxnService {
         .ok_or(StoreError::DeadlineExceeded)?;
         let snapshot = match early {
             Some(snapshot) => snapshot,
-            None => self.snapshot(target).await?,
+            None => self.synced_snapshot(target, is_tentative).await?,
         };
         Ok(Latched { snapshot, latch })
     }
 
-    /// Like [`TxnService::latch`], for sorted, distinct keys, which must be in the region.
+    /// Latches sorted, distinct keys, which must be in the region, and takes a tentative snapshot.
     pub(crate) async fn latch_keys(
         &self,
         target: &Target,
@@ -132,12 +156,26 @@ impl TxnService {
         } else {
             Scope::Keys(keys.to_vec())
         };
-        let latched = self.latch(target, scope, bytes).await?;
+        let latched = self.latch(target, scope, bytes, true).await?;
         let region = &latched.snapshot.store.region;
         for ends in [keys.first(), keys.last()].into_iter().flatten() {
             check_in_region(region, std::slice::from_ref(ends))?;
         }
         Ok(latched)
+    }
+
+    /// Releases the latches, and checks that their snapshot was not a replaced leader's.
+    pub(crate) async fn confirm(&self, target: &Target, latched: Latched) -> Result<()> {
+        let (term, region_id) = (latched.snapshot.store.term, target.header.region_id);
+        drop(latched);
+        // Planted fault: responds from a tentative snapshot.
+        if planted!(TentativeSnapshotTrusted)
+            || Box::pin(self.store_snapshot(target)).await?.term == term
+        {
+            return Ok(());
+        }
+        let leader = None;
+        Err(StoreError::NotLeader { region_id, leader }.into())
     }
 
     /// Runs a command on a snapshot. A small command that needs no disk access runs on the calling
@@ -191,11 +229,15 @@ impl TxnService {
             .latch_keys(target, &keys, keys.iter().map(Bytes::len).sum())
             .await?;
         let (class, safe) = (class_of(keys.len()), latched.snapshot.safe);
-        let (batch, output) = self
+        let computed = self
             .compute(&latched.snapshot, class, target.deadline(), move |reader| {
                 command(reader, &keys, safe)
             })
-            .await?;
+            .await;
+        let (batch, output) = match computed {
+            Ok(computed) => computed,
+            Err(error) => return self.confirm(target, latched).await.and(Err(error)),
+        };
         self.replicate_latched(target, latched, batch, None).await?;
         Ok(output)
     }
@@ -210,6 +252,10 @@ impl TxnService {
         batch: Batch,
         entered: Option<Entered>,
     ) -> Result<()> {
+        if batch.changes.is_empty() {
+            drop(entered);
+            return self.confirm(target, latched).await;
+        }
         let Latched { snapshot, latch } = latched;
         let entered = entered.filter(|_| !planted!(InFlightRemovedBeforeApply));
         self.replicate(target, snapshot, batch, (entered, latch))

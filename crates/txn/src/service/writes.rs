@@ -55,29 +55,29 @@ impl TxnService {
         );
         let staged = match staged.await {
             Err(Error::Keys(errors)) => {
-                drop(latched);
+                self.confirm(target, latched).await?;
                 Box::pin(self.resolve_leftovers(target, self.leftovers(errors.iter()))).await;
                 let errors = Box::pin(self.break_commit_deadlock(target, &request, errors)).await;
                 return Err(Error::Keys(errors));
             }
-            staged => staged?,
+            Err(error) => return self.confirm(target, latched).await.and(Err(error)),
+            Ok(staged) => staged,
         };
         // Only new locks count, because a repeated request may have committed already.
         let puts = staged
             .keys
             .iter()
             .filter(|one| one.lock.kind == Op::Put && !request.strata_restores);
-        check_quotas(
-            &self.host.cluster().policy(),
-            target.api == Api::V2,
-            puts.map(|put| &put.key),
-        )
-        .map_err(|reason| {
-            Error::Refused(Refusal::OverQuota(format!(
+        let keys = puts.map(|put| &put.key);
+        if let Err(reason) =
+            check_quotas(&self.host.cluster().policy(), target.api == Api::V2, keys)
+        {
+            self.confirm(target, latched).await?;
+            return Err(Error::Refused(Refusal::OverQuota(format!(
                 "{reason} (old versions count for gc.life-time, {} min: see `strata usage`)",
                 self.options.gc.life_time.as_secs().div_ceil(60)
-            )))
-        })?;
+            ))));
+        }
         // Stores compute some commit timestamps themselves, so the key's last commit may be newer
         // than every timestamp that region 1 has allocated. Only a prewrite that skipped the
         // conflict check can get here in that state. It must first fetch a new timestamp from

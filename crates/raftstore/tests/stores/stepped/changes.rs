@@ -18,8 +18,12 @@ fn start(options: StoreOptions) -> (Cluster, RegionSnapshot) {
     (cluster, snapshot)
 }
 
+const SNAPSHOT: RequestBody = RequestBody::Snapshot {
+    is_tentative: false,
+};
+
 fn take_snapshot(cluster: &mut Cluster) -> RegionSnapshot {
-    snapshot_in(cluster.call(cluster.region_of(b"a"), RequestBody::Snapshot))
+    snapshot_in(cluster.call(cluster.region_of(b"a"), SNAPSHOT))
 }
 
 fn snapshot_in(outcome: Outcome) -> RegionSnapshot {
@@ -122,11 +126,11 @@ fn only_the_leader_of_a_user_region_serves_read_snapshots() {
     let response = cluster.send(
         cluster.leader(region_id).unwrap() % 3 + 1,
         region_id,
-        RequestBody::Snapshot,
+        SNAPSHOT,
     );
     let error = refused(cluster.wait(&response));
     assert!(matches!(error, Error::NotLeader { .. }), "{error:?}");
-    let error = refused(cluster.call(1, RequestBody::Snapshot));
+    let error = refused(cluster.call(1, SNAPSHOT));
     assert!(
         matches!(error, Error::Invalid(_) | Error::RegionNotFound { .. }),
         "{error:?}"
@@ -148,7 +152,7 @@ fn new_leader_applies_old_entries_before_serving_a_read_snapshot() {
         cluster.leader(region_id).is_some()
     });
     let leader = cluster.leader(region_id).unwrap();
-    let response = cluster.send(leader, region_id, RequestBody::Snapshot);
+    let response = cluster.send(leader, region_id, SNAPSHOT);
     cluster.run(Duration::from_millis(200));
     assert!(response.try_recv().is_err());
     cluster.release_apply(leader);

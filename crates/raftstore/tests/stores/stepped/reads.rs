@@ -96,7 +96,12 @@ fn followers_serve_reads_by_read_index() {
 
 #[test]
 fn leader_reads_under_its_lease() {
-    let mut cluster = cluster(3);
+    let options = StoreOptions {
+        lease_reads: true,
+        ..StoreOptions::default()
+    };
+    let mut cluster = Cluster::new(3, options);
+    cluster.elect_all();
     written(cluster.put("a", "1"));
     cluster.run(Duration::from_millis(500));
     let leader = cluster.leader(cluster.region_of(b"a")).unwrap();

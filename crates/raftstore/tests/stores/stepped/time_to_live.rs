@@ -182,7 +182,13 @@ fn remaining_ttl_is_reported_in_seconds() {
 #[test]
 fn read_of_an_expiring_value_survives_a_simultaneous_leader_change() {
     use strata_proto::eraftpb::{Entry, Message, MessageType};
-    let mut cluster = cluster(3);
+    // Only under a lease can a read reach the shard in the step in which it arrives.
+    let options = StoreOptions {
+        lease_reads: true,
+        ..StoreOptions::default()
+    };
+    let mut cluster = Cluster::new(3, options);
+    cluster.elect_all();
     let region_id = cluster.region_of(b"a");
     written(cluster.call(region_id, write(&[("a", Some("1"), 1)])));
     cluster.run(Duration::from_secs(2));

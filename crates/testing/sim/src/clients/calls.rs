@@ -319,7 +319,7 @@ impl Cluster {
         let deadline = store.clock.monotonic(now) + timeout;
         call.arrived_at = Some(now);
         let writes = match &request.body {
-            RequestBody::Read(_) | RequestBody::SystemRead | RequestBody::Snapshot => {
+            RequestBody::Read(_) | RequestBody::SystemRead | RequestBody::Snapshot { .. } => {
                 call.required = Some(self.freshness.required(call.region_id));
                 false
             }

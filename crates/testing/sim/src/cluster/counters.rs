@@ -41,6 +41,8 @@ counters! {
     leader_changes "leader changes",
     /// Reads served under a lease.
     lease_reads "lease reads",
+    /// Reads that a majority has confirmed without a ReadIndex round.
+    confirmed_reads "confirmed reads",
     /// Reads that a leader served after a ReadIndex round.
     read_index_reads "ReadIndex reads",
     /// Reads that a follower served after a ReadIndex round.
@@ -127,6 +129,7 @@ impl Counters {
         for (name, _, value) in metrics {
             let counter = match *name {
                 "reads_lease" => &mut self.lease_reads,
+                "reads_confirmed" => &mut self.confirmed_reads,
                 "reads_index" => &mut self.read_index_reads,
                 "reads_replica" => {
                     replica_reads = *value;

@@ -78,6 +78,7 @@ impl Cluster {
             Crash::Kill => store.files.kill(),
             Crash::Power => store.files.crash(&mut self.rng),
         };
+        store.clock.resume(self.queue.now());
         // Requeue the client requests that were deferred while the process was paused. They will
         // find the store down. All other deferred events are dropped.
         for event in std::mem::take(&mut store.held) {
@@ -101,7 +102,14 @@ impl Cluster {
         self.fail_calls_of(id);
     }
 
-    /// Pauses a store's process for the given time, as if its virtual machine were suspended.
+    /// Pauses a store's virtual machine, whose monotonic clock stops too.
+    pub fn pause_machine(&mut self, id: u64, length: Duration) {
+        let now = self.queue.now();
+        self.store_mut(id).clock.stop(now, now + length);
+        self.pause_store(id, length);
+    }
+
+    /// Pauses a store's process for the given time, while its clocks keep running.
     pub fn pause_store(&mut self, id: u64, length: Duration) {
         let until = self.queue.now() + length;
         let store: &mut SimStore = self.store_mut(id);

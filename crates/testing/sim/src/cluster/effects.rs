@@ -91,7 +91,9 @@ impl Cluster {
             return false;
         };
         let core = self.store(id).core.as_ref();
-        core.is_some_and(|core| core.shards().iter().all(|s| !s.waits_for_log()))
+        core.is_some_and(|core| {
+            !core.is_gate_due() && core.shards().iter().all(|s| !s.waits_for_log())
+        })
     }
 
     /// Executes effects in order.

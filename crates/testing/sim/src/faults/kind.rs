@@ -22,7 +22,7 @@ pub enum FaultKind {
     Kill,
     /// All stores lose power at once.
     PowerCutEverywhere,
-    /// A store's process pauses for up to a second.
+    /// A store's process pauses for up to a second. Without leases, its clock may stop too.
     Pause,
     /// A wall clock is stepped by up to two seconds.
     WallStep,
@@ -36,7 +36,7 @@ pub enum FaultKind {
     FailedSync,
     /// The network becomes unreliable, or reliable again.
     Weather,
-    /// A process pauses for up to half a minute, while its clock keeps running.
+    /// Like `Pause`, for up to half a minute.
     LongPause,
     /// The Raft shards of a store stall for seconds, while its other threads run.
     StuckShards,

@@ -142,6 +142,7 @@ impl Cluster {
             store.stalled_until = now;
             store.flushes_wait_until = now;
             store.paused_until = store.paused_until.min(now);
+            store.clock.resume(now);
             store.engines.raft.forget_faults();
             store.engines.kv.forget_faults();
             store.files.forget_faults();
@@ -238,6 +239,15 @@ impl Cluster {
         }
     }
 
+    /// Pauses a process. Unless reads rely on leases, its clock may stop too.
+    fn draw_pause(&mut self, id: u64, bounds: (Duration, Duration), rng: &mut ChaCha8Rng) {
+        let length = between(rng, bounds);
+        match !self.options.store.lease_reads && self.store(id).is_up() && rng.random() {
+            true => self.pause_machine(id, length),
+            false => self.pause_store(id, length),
+        }
+    }
+
     fn apply_fault(&mut self, kind: FaultKind, rng: &mut ChaCha8Rng) -> Option<Repair> {
         let stores = self.store_ids();
         let one = stores[rng.random_range(0..stores.len())];
@@ -283,8 +293,8 @@ impl Cluster {
                     self.draw_outage(id, Crash::Power, SHORT_OUTAGE, rng);
                 }
             }
-            FaultKind::Pause => self.pause_store(one, between(rng, SHORT_PAUSE)),
-            FaultKind::LongPause => self.pause_store(one, between(rng, LONG_PAUSE)),
+            FaultKind::Pause => self.draw_pause(one, SHORT_PAUSE, rng),
+            FaultKind::LongPause => self.draw_pause(one, LONG_PAUSE, rng),
             FaultKind::StuckShards => self.stall_shards(one, between(rng, STALL)),
             FaultKind::SlowFlushes => {
                 slow_flushes::SlowFlushes::start(self, one, between(rng, FLUSH_WAIT))

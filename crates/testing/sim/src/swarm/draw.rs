@@ -49,7 +49,7 @@ impl Plan {
         } else {
             3
         };
-        let settings = draw_settings(&mut rng);
+        let settings = draw_settings(&mut rng, seed);
         let clients = draw_clients(&mut rng, regions);
         let mix = draw_mix(&mut rng, seed);
         let mut strikes = draw_strikes(&mut rng);
@@ -99,6 +99,7 @@ impl Plan {
             raft_shards: settings.raft_shards,
             apply_shards: settings.apply_shards,
             max_clock_drift_percent: settings.max_clock_drift_percent,
+            lease_reads: settings.lease_reads,
             log_gc_tick_interval: ms(settings.log_gc_tick_ms),
             log_gc_count_limit: settings.log_gc_count_limit,
             log_gc_size_limit: settings.log_gc_size_limit,
@@ -144,7 +145,7 @@ fn tight(store: StoreOptions, seed: u64) -> StoreOptions {
     }
 }
 
-fn draw_settings(rng: &mut ChaCha8Rng) -> Settings {
+fn draw_settings(rng: &mut ChaCha8Rng, seed: u64) -> Settings {
     // With short logs, even a run of a few seconds compacts logs and needs snapshots.
     let short = rng.random_bool(0.7);
     let limit = |rng: &mut ChaCha8Rng, short_range, long| {
@@ -167,6 +168,7 @@ fn draw_settings(rng: &mut ChaCha8Rng) -> Settings {
         max_sessions_per_region: *[1, 2, 3, 4_096].choose(rng).expect("numbers"),
         tight: rng.random_bool(0.2),
         slow_readers: rng.random_bool(0.4),
+        lease_reads: seed % 5 == 3,
     }
 }
 

@@ -126,8 +126,11 @@ pub struct Settings {
     pub max_sessions_per_region: u32,
     /// Whether queues and batches are so small that they fill up at times.
     pub tight: bool,
-    /// Whether reads without a lease may wait hundreds of milliseconds for a reader thread.
+    /// Whether reads that pass their shard may wait hundreds of milliseconds for a reader thread.
     pub slow_readers: bool,
+    /// Whether leaders read under leases, instead of asking a majority.
+    #[serde(default)]
+    pub lease_reads: bool,
 }
 
 /// The clients of a run.

@@ -22,7 +22,7 @@ pub const RATE_ONE: u64 = 1_000_000;
 pub struct StoreClock {
     /// Microseconds that the monotonic clock advances per second of simulation time.
     rate: u64,
-    /// The simulation time and the monotonic time at which the rate was last set.
+    /// The simulation time and the monotonic time from which the clock runs at that rate.
     since: (Duration, Duration),
     /// Offset of the wall clock in milliseconds, positive if it is ahead.
     wall_offset_ms: i64,
@@ -49,16 +49,21 @@ impl StoreClock {
     /// Sets the rate of the monotonic clock, in microseconds per second of simulation time.
     ///
     /// # Panics
-    /// If the rate is 0, or if `now` is before the previous rate change.
+    /// If the rate is 0.
     pub fn set_rate(&mut self, now: Duration, rate: u64) {
         assert!(rate > 0, "a clock must advance");
-        assert!(
-            now >= self.since.0,
-            "the rate of a clock is set for {now:?} after {:?}",
-            self.since.0
-        );
-        self.since = (now, self.unslewed(now));
+        self.since = (now.max(self.since.0), self.unslewed(now));
         self.rate = rate;
+    }
+
+    /// Stops the monotonic clock until `until`. The wall clock is right again afterwards.
+    pub fn stop(&mut self, now: Duration, until: Duration) {
+        self.since = (until.max(self.since.0), self.unslewed(now));
+    }
+
+    /// Lets a stopped clock run again.
+    pub fn resume(&mut self, now: Duration) {
+        self.since.0 = self.since.0.min(now);
     }
 
     /// Speeds up both clocks by `rate` microseconds per second, or slows them down if it is negative.

@@ -281,12 +281,10 @@ fn timestamps_wait_for_no_commit() {
         cluster.run_for(5 * SECOND);
         let (count, wait) = (cluster.counters().timestamps, cluster.timestamp_wait());
         cluster.run_for(10 * SECOND);
-        assert!(cluster.counters().timestamps > count + 50);
-        assert!(
-            cluster.timestamp_wait() < wait + ms(200),
-            "{:?}",
-            cluster.timestamp_wait() - wait
-        );
+        // Each request takes the one round trip in which a majority confirms the leader.
+        let count = (cluster.counters().timestamps - count) as u32;
+        let wait = cluster.timestamp_wait() - wait;
+        assert!(count > 35 && wait < ms(105) * count, "{count} in {wait:?}");
     });
 }
 

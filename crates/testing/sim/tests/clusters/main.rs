@@ -31,6 +31,7 @@ mod partitions;
 mod pushed_watches;
 mod quotas;
 mod raw_client;
+mod read_rounds;
 mod reads;
 mod rebuild;
 mod replicas;

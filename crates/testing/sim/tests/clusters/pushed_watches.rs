@@ -14,14 +14,16 @@ use strata_client::{Scan, TxnClient};
 use strata_keys::memcomparable;
 use strata_sim::{CallOptions, Cluster, Crash};
 
-use crate::common::feed::{OWN, calm, verdict};
+use crate::common::feed::{OWN, calm_reading, verdict};
 use crate::common::merge_steps::split_request;
 use crate::common::sleep::{awake, falls_asleep};
 use crate::common::{SECOND, move_leader, ms};
 
 /// The longest delay of an event that a store has pushed. It allows for one round, whose simulated
 /// messages take 0.5 ms each on average. Waiting for a poll would add 50 ms.
-const PUSHED_DELAY_MAX: Duration = Duration::from_millis(18);
+const LEASED_DELAY_MAX: Duration = Duration::from_millis(18);
+/// The same without leases, where a majority confirms each of the round's reads.
+const PUSHED_DELAY_MAX: Duration = Duration::from_millis(38);
 
 #[derive(Default)]
 struct Seen {
@@ -64,7 +66,11 @@ fn key(number: u32) -> String {
 impl Scene {
     /// Starts `watches` separate watches, one for each of the first numbered keys.
     fn new(watches: u32, prepare: impl FnOnce(&mut Cluster)) -> Self {
-        let mut cluster = calm(2, 0, |txn, feed| {
+        Self::reading(false, watches, prepare)
+    }
+
+    fn reading(lease_reads: bool, watches: u32, prepare: impl FnOnce(&mut Cluster)) -> Self {
+        let mut cluster = calm_reading(2, 0, lease_reads, |txn, feed| {
             // Postpone garbage collection and the backup follower. The first would change the
             // regions, and the second would add surveys to those that the tests count.
             (txn.life_time_ms, feed.interval_ms) = (3 * 3_600_000, u16::MAX);
@@ -141,11 +147,13 @@ impl Scene {
 
 #[test]
 fn put_reaches_its_watch_at_once_also_after_a_quiet_time() {
-    let mut scene = Scene::new(3, |_| ());
-    for quiet_ms in [0, 5, 130, 1_700, 7_000, 70_000] {
-        let delay = scene.usual_delay(ms(quiet_ms));
-        println!("after {quiet_ms} ms: {delay:?}");
-        assert!(delay < PUSHED_DELAY_MAX, "{delay:?} after {quiet_ms} ms");
+    for (lease_reads, delay_max) in [(true, LEASED_DELAY_MAX), (false, PUSHED_DELAY_MAX)] {
+        let mut scene = Scene::reading(lease_reads, 3, |_| ());
+        for quiet_ms in [0, 5, 130, 1_700, 7_000, 70_000] {
+            let delay = scene.usual_delay(ms(quiet_ms));
+            println!("after {quiet_ms} ms: {delay:?}");
+            assert!(delay < delay_max, "{delay:?} after {quiet_ms} ms");
+        }
     }
 }
 

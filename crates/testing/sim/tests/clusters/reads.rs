@@ -2,10 +2,10 @@
 //! leaders and ReadIndex reads on replicas, while clocks drift within their bound and the network
 //! fails.
 
-use crate::common::{SECOND, get_at, leader_at, move_leader, ms, started};
+use crate::common::{SECOND, get_at, leader_at, move_leader, ms, started, started_with_leases};
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
-use strata_raftstore::Error;
+use strata_raftstore::{Error, StoreOptions};
 use strata_sim::{
     ClientOperation, Cluster, Crash, FaultKind, FilterAction, Mix, RATE_ONE, Scenario, Workload,
 };
@@ -91,7 +91,15 @@ fn replica_without_a_leader_refuses_reads() {
 /// A follower may apply an entry before the leader does, if the leader's disk is slow.
 #[test]
 fn lease_read_is_at_least_as_fresh_as_an_earlier_replica_read() {
-    let mut cluster = started(3, 3);
+    leader_is_at_least_as_fresh_as_a_replica(started_with_leases(3, 3));
+}
+
+#[test]
+fn confirmed_read_is_at_least_as_fresh_as_an_earlier_replica_read() {
+    leader_is_at_least_as_fresh_as_a_replica(started(3, 3));
+}
+
+fn leader_is_at_least_as_fresh_as_a_replica(mut cluster: Cluster) {
     move_leader(&mut cluster, "k", 1);
     cluster.put("k", "old");
     cluster.run_for(SECOND);
@@ -105,7 +113,7 @@ fn lease_read_is_at_least_as_fresh_as_an_earlier_replica_read() {
     assert!(shown, "the followers commit without the leader's disk");
     let replica = get_at(&mut cluster, 2, "k", true).expect("a replica read");
     assert_eq!(replica.as_deref(), Some(&b"new"[..]));
-    let leader = get_at(&mut cluster, 1, "k", false).expect("a read under the lease");
+    let leader = get_at(&mut cluster, 1, "k", false).expect("a read on the leader");
     assert_eq!(leader, replica, "the leader's read went back in time");
     cluster.wait_for(put);
 }
@@ -122,7 +130,7 @@ fn read_everywhere(cluster: &mut Cluster, rng: &mut ChaCha8Rng) {
 fn lease_reads_stay_fresh_under_bounded_clock_drift() {
     for seed in 0..12 {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
-        let mut cluster = started(3, seed);
+        let mut cluster = started_with_leases(3, seed);
         for round in 0..4 {
             let leader = leader_at(&mut cluster, "k");
             let now = cluster.now();
@@ -155,7 +163,7 @@ fn lease_reads_stay_fresh_under_bounded_clock_drift() {
 /// One follower is cut off from the leader and campaigns. To win, it needs the vote of the other
 /// follower, which still receives the leader's messages. Meanwhile, clients read at the leader.
 fn read_while_a_follower_is_cut_off(seed: u64, voter_restarts: bool) {
-    let mut cluster = started(3, seed);
+    let mut cluster = started_with_leases(3, seed);
     let region = cluster.region_of(b"k").id;
     for round in 0..6 {
         let leader = leader_at(&mut cluster, "k");
@@ -207,6 +215,10 @@ fn lease_reads_stay_fresh_while_processes_pause() {
     for seed in 0..6 {
         let report = Scenario {
             stores: 3,
+            store: StoreOptions {
+                lease_reads: true,
+                ..StoreOptions::default()
+            },
             mix: reading(),
             clients: 6,
             faults: vec![
@@ -230,7 +242,7 @@ fn lease_reads_stay_fresh_while_processes_pause() {
 #[test]
 fn old_leader_serves_no_stale_read_after_a_transfer() {
     for seed in 0..8 {
-        let mut cluster = started(3, seed);
+        let mut cluster = started_with_leases(3, seed);
         move_leader(&mut cluster, "k", 1);
         cluster.put("k", "old");
         cluster.run_for(SECOND);

@@ -11,9 +11,9 @@ use strata_sim::{AttemptResult, CallOptions, Cluster, ClusterOptions, Crash, Fil
 
 use crate::common::peers::change_peers;
 use crate::common::sleep::{
-    asleep, asleep_with, awake, falls_asleep, follower_finds_its_leader_after_a_short_cut,
-    isolated_leader_serves_no_stale_read, leaderless, puts_within,
-    region_elects_after_a_one_way_cut, regions_elect_after_a_power_cut,
+    asleep, asleep_reading, asleep_with, awake, falls_asleep,
+    follower_finds_its_leader_after_a_short_cut, isolated_leader_serves_no_stale_read, leaderless,
+    puts_within, region_elects_after_a_one_way_cut, regions_elect_after_a_power_cut,
     regions_elect_after_a_quick_restart, total,
 };
 use crate::common::{
@@ -28,7 +28,8 @@ fn record(cluster: &mut Cluster) -> Sent {
     let shared = sent.clone();
     cluster.network.add_filter(move |envelope| {
         let region_id = envelope.message.region_id;
-        if region_id != SYSTEM_REGION_ID {
+        // The scheduler's reads of region 1 are confirmed in rounds between the stores.
+        if region_id != SYSTEM_REGION_ID && envelope.message.strata_read_round.is_none() {
             shared.borrow_mut().push((region_id, envelope.kind()));
         }
         FilterAction::Pass
@@ -68,7 +69,7 @@ fn idle_regions_send_no_messages_or_reports_and_get_no_ticks() {
 
 #[test]
 fn read_wakes_the_leader_which_renews_its_lease_only_while_reads_continue() {
-    let mut cluster = asleep(6, 2);
+    let mut cluster = asleep_reading(6, 2, true);
     let (leader, sent) = (leader_at(&mut cluster, "a"), record(&mut cluster));
     let rounds = |cluster: &Cluster| total(cluster, |metrics| metrics.read_index_rounds.get());
     cluster.run_for(SECOND);

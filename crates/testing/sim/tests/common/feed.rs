@@ -16,7 +16,18 @@ pub const OWN: &str = "x\0\0\x07";
 
 /// Runs a follower and `clients` for four seconds, without faults.
 pub fn calm(seed: u64, clients: u64, adjust: fn(&mut TxnSettings, &mut FeedSettings)) -> Cluster {
+    calm_reading(seed, clients, false, adjust)
+}
+
+/// Like [`calm`], with or without leases.
+pub fn calm_reading(
+    seed: u64,
+    clients: u64,
+    lease_reads: bool,
+    adjust: fn(&mut TxnSettings, &mut FeedSettings),
+) -> Cluster {
     let mut plan = Plan::draw_feed(0);
+    plan.settings.lease_reads = lease_reads;
     plan.strikes.clear();
     (plan.seed, plan.length_ms, plan.initial_level) = (seed, 4_000, None);
     (plan.stores, plan.replicas) = (3, 3);

@@ -8,6 +8,7 @@ pub mod links;
 pub mod merge_steps;
 pub mod merge_traps;
 pub mod peers;
+pub mod read_rounds;
 pub mod sleep;
 pub mod space;
 
@@ -38,6 +39,13 @@ pub fn ms(count: u64) -> Duration {
 /// Starts a cluster with default options, and waits until every region has a leader.
 pub fn started(stores: u64, seed: u64) -> Cluster {
     started_with(ClusterOptions::new(stores, seed))
+}
+
+/// Like [`started`], with leaders that read under leases.
+pub fn started_with_leases(stores: u64, seed: u64) -> Cluster {
+    let mut options = ClusterOptions::new(stores, seed);
+    options.store.lease_reads = true;
+    started_with(options)
 }
 
 /// Starts a cluster with these options, and waits until every region has a leader.

@@ -9,7 +9,13 @@ use super::{SECOND, leader_at, ms, started_with};
 
 /// Starts three stores, with a scheduler that moves nothing. Waits until all regions are asleep.
 pub fn asleep(regions: u32, seed: u64) -> Cluster {
+    asleep_reading(regions, seed, false)
+}
+
+/// Like [`asleep`], with or without leases.
+pub fn asleep_reading(regions: u32, seed: u64, lease_reads: bool) -> Cluster {
     let mut options = ClusterOptions::new(3, seed);
+    options.store.lease_reads = lease_reads;
     options.regions = regions;
     // Disable the periodic sweep that wakes all leaders, because it would hide a lost wake-up.
     options.store.sweep_interval = 10_000_000 * SECOND;
@@ -66,7 +72,7 @@ pub fn puts_within(cluster: &mut Cluster, store: u64, key: &str, limit: Duration
 /// A sleeping leader is isolated, and a new leader accepts a write. Returns true if the old leader
 /// refuses a read afterwards and no checker reports a violation.
 pub fn isolated_leader_serves_no_stale_read(seed: u64) -> bool {
-    let mut cluster = asleep(6, seed);
+    let mut cluster = asleep_reading(6, seed, true);
     cluster.put("a", "old");
     assert!(falls_asleep(&mut cluster));
     let old = leader_at(&mut cluster, "a");

@@ -81,6 +81,8 @@ pub struct State {
     /// If set, reads on the calling thread fail with `NotCached`.
     pub is_cold: bool,
     pub region_1_is_down: bool,
+    /// If set, no majority confirms a leader, so that only tentative snapshots succeed.
+    pub is_cut_off: bool,
     pub gc: GcState,
     pub erasures: Vec<Erasure>,
     /// The last timestamp that region 1 has allocated.
@@ -442,7 +444,13 @@ impl Host for Node {
     fn execute(&self, request: strata_raftstore::Request, reply: ReplyFn) {
         let (id, world, header) = (self.id, self.world.clone(), request.header);
         match request.body {
-            RequestBody::Snapshot => self.world.pass(
+            RequestBody::Snapshot {
+                is_tentative: false,
+            } if world.state.lock().is_cut_off => {
+                let (region_id, leader) = (header.region_id, None);
+                reply(Err(Error::NotLeader { region_id, leader }));
+            }
+            RequestBody::Snapshot { .. } => self.world.pass(
                 Gate::Snapshot,
                 Box::new(move || reply(world.snapshot(id, &header))),
             ),

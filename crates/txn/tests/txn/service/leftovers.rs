@@ -98,7 +98,8 @@ fn live_transaction_is_neither_pushed_nor_rolled_back_even_after_its_ttl() {
 #[test]
 fn contended_read_does_no_more_work_unless_the_lock_lasts() {
     let cluster = cluster(PREWRITTEN);
-    for (pause, snapshots) in [(0, 1), (99, 1), (1, 3), (0, 1), (99, 1), (1, 3)] {
+    // A status check that changes nothing takes a tentative snapshot, and one that confirms it.
+    for (pause, snapshots) in [(0, 1), (99, 1), (1, 4), (0, 1), (99, 1), (1, 4)] {
         cluster.advance(ms(pause));
         assert_eq!(snapshots_of(&cluster, "scan 30 --start=n"), snapshots);
         // This read is blocked by the lock on the primary key `a`, which itself shows that the

@@ -291,7 +291,8 @@ fn lock_request_cancelled_at_any_stage_leaves_no_lock() {
             cluster.hold(gate);
             cluster.release_one(Gate::Apply);
             (0..steps).for_each(|_| cluster.release_one(gate));
-            assert!(waiter.is_pending() && cluster.held(gate) == 1);
+            // After its step, the loser waits too, for the snapshot that confirms its conflict.
+            assert!(waiter.is_pending() && cluster.held(gate) == 1 + steps);
             let rollback = cluster.start(rollback);
             cluster.release(gate);
             loser.expect("conflict: ...");

@@ -42,6 +42,42 @@ fn command_that_writes_nothing_still_needs_the_latch_and_a_leader() {
     cluster.script("commit 10 20 a --store=2 => region_error: NotLeader\nget 30 a --store=2 => region_error: NotLeader");
 }
 
+/// The write itself proves the leadership. Any other outcome may stem from stale data.
+#[test]
+pub(super) fn only_a_command_that_writes_needs_no_confirmed_snapshot() {
+    let cluster = Cluster::new();
+    cluster.script("prewrite 10 a=1\ncommit 10 20 a");
+    cluster.state().is_cut_off = true;
+    cluster.script("prewrite 30 b=1\ncommit 30 40 b\nlock 50 c");
+    for unconfirmed in [
+        "get 60 a",
+        "prewrite 15 a=2",
+        "prewrite 10 a=1",
+        "commit 10 20 a",
+        "commit 11 21 a",
+        "status 10 a",
+        "rollback 10 a",
+        "lock 15 a",
+        "lock 50 c",
+        "lock 60 c",
+    ] {
+        cluster.start(unconfirmed).expect("region_error: NotLeader");
+    }
+}
+
+/// The store may have lost and regained its leadership in between.
+#[test]
+fn snapshot_of_a_later_term_confirms_nothing() {
+    let cluster = Cluster::new();
+    cluster.script("prewrite 10 a=1");
+    cluster.hold(Gate::Snapshot);
+    let repeated = cluster.start("prewrite 10 a=1");
+    cluster.release_one(Gate::Snapshot);
+    cluster.state().regions[0].term += 2;
+    cluster.release(Gate::Snapshot);
+    repeated.expect("region_error: NotLeader");
+}
+
 #[test]
 fn latches_are_held_past_the_callers_deadline() {
     let cluster = Cluster::new();

@@ -6,7 +6,7 @@ use super::*;
 
 #[test]
 fn planted_fault_in_each_ordering_rule_fails_its_test() {
-    let tests: [(Fault, fn()); 8] = [
+    let tests: [(Fault, fn()); 9] = [
         (
             Fault::ChangesInAnotherVersion,
             ordering::changes_are_refused_after_an_election_or_split_since_their_snapshot,
@@ -38,6 +38,10 @@ fn planted_fault_in_each_ordering_rule_fails_its_test() {
         (
             Fault::WidenedRangeResolved,
             many_regions::gc_round_searches_the_range_that_a_merge_adds_during_its_pass,
+        ),
+        (
+            Fault::TentativeSnapshotTrusted,
+            ordering::only_a_command_that_writes_needs_no_confirmed_snapshot,
         ),
     ];
     assert_tests_detect(Fault::SCRIPTED, &tests);

@@ -121,8 +121,8 @@ fn sweep_checks_a_large_transaction_once_per_region() {
     cluster.advance(MINUTE / 4);
     // One sweep takes 40 snapshots to read the large region's API v1 locks. It takes one more for
     // that region's API v2 locks, two for the other region (one per API version), and two for
-    // status checks.
-    assert_eq!(cluster.state().snapshots - before, 40 + 3 + 2);
+    // each of two status checks, which change nothing.
+    assert_eq!(cluster.state().snapshots - before, 40 + 3 + 4);
     cluster.script("commit 10 20 z");
     cluster.advance(MINUTE / 4);
     cluster.script("scan_lock max => none\nget 20 a19.499 => 1");
