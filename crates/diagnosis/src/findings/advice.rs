@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 
 use strata_control::Condition;
 use strata_control::membership::Cause;
+use strata_planted_faults::planted;
 use strata_scheduler::blocks_replacement;
 
 use super::{Finding, Kind, NodeView, Remedy, RemedyKind, finding};
@@ -195,7 +196,10 @@ impl Advisor<'_> {
         // A node cannot open this store's directory with other flags, so it runs on another one. A
         // start would find the address taken. That node may serve another cluster's clients, so only
         // the operator can decide to stop it.
-        if matches!(refusal, Some(Cause::OtherFlags(_))) && (is_needed || !is_draining) {
+        if matches!(refusal, Some(Cause::OtherFlags(_)))
+            && (is_needed || !is_draining)
+            && !planted!(ForeignNodeStarted)
+        {
             let mut help = format!(
                 "stop that node unless another cluster needs it, and run node {id} on its original \
                  directory with this cluster's flags, at another address if necessary"
@@ -262,6 +266,9 @@ impl Advisor<'_> {
         // A stopped node is the most likely cause, and starting it can do no harm.
         choices.sort_by_key(|remedy| remedy.kind != RemedyKind::Start);
         choices.push(Remedy::new(RemedyKind::Salvage, None));
+        if planted!(SalvageAdvisedFirst) {
+            choices.reverse();
+        }
         if outage.kind == Kind::NoMajority {
             outage.remedy = choices.remove(0);
             if outage.remedy.kind != RemedyKind::Start && outage.help == outage.kind.words().1 {

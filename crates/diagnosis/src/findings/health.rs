@@ -1,6 +1,7 @@
 //! Turns verdicts into findings. Summaries only add details.
 
 use strata_control::{Condition, Problem, old_words};
+use strata_planted_faults::planted;
 use strata_proto::stratapb::{CutLink, NodeSummary, RepairRemedy};
 
 use super::advice::Advisor;
@@ -65,12 +66,13 @@ pub(super) fn add(advisor: &Advisor, node: &NodeView, at_risk: u64, found: &mut 
         let Some(kind) = kind_of(*condition) else {
             continue;
         };
-        let mut new = finding(kind, Some(id), reason.clone());
+        let mut new = finding(kind, Some(blamed(id)), reason.clone());
         let outage = found
             .iter_mut()
             .find(|other| matches!(other.kind, Kind::NoMajority | Kind::CutOff));
         match condition {
             Condition::CutLink => continue,
+            Condition::DiskFull if planted!(FullDiskUnreported) => continue,
             // Do not report a blocked region if an outage already explains it, or if the node has a
             // cut link. In the second case, the region may work, with a leader on the other side of
             // that link.
@@ -145,6 +147,14 @@ pub(super) fn add(advisor: &Advisor, node: &NodeView, at_risk: u64, found: &mut 
     }
 }
 
+/// Returns `store_id`, unless a test has planted a fault.
+fn blamed(store_id: u64) -> u64 {
+    match planted!(AnotherStoreBlamed) {
+        true => store_id % 3 + 1,
+        false => store_id,
+    }
+}
+
 fn repair_remedy(summary: &NodeSummary) -> RepairRemedy {
     match summary.repair_remedy() {
         RepairRemedy::Unstated => old_words::repair_remedy(&summary.repair),
@@ -171,6 +181,7 @@ fn describe_lag(nodes: &[NodeView], finding: &mut Finding) {
 pub(super) fn cut_links(nodes: &[NodeView], links: &[CutLink]) -> Option<Finding> {
     let address = |id| Some(&nodes.iter().find(|node| node.store_id == id)?.address);
     let mut named = links.iter().filter_map(|&CutLink { one, other }| {
+        let (one, other) = (blamed(one), blamed(other));
         let (here, there) = (address(one)?, address(other)?);
         Some(format!(
             "the link between node {one} at {here} and node {other} at {there} is cut"

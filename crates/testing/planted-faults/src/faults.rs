@@ -137,6 +137,14 @@ faults! {
     /// A store that is shutting down transfers its leaders to other stores that are also shutting
     /// down.
     EvacuatedToStoppingStore = "leaders evacuated to a stopping store",
+    /// A finding about a node or a link names the next node instead. Its remedy stays right.
+    AnotherStoreBlamed = "finding names another store",
+    /// A salvage is the first remedy for an outage, although the stopped nodes can be started.
+    SalvageAdvisedFirst = "salvage advised first",
+    /// Full disks get no finding.
+    FullDiskUnreported = "full disk not reported",
+    /// A node that runs with the flags of another cluster gets the advice for a stopped one.
+    ForeignNodeStarted = "start advised for a running node",
     /// When the network link between two stores is cut, both stores keep their region leaders
     /// instead of transferring them to other stores.
     LeadersStayAtCutLink = "leaders stay at a cut link",
@@ -427,10 +435,10 @@ mod tests {
 
     #[test]
     fn simulator_faults_have_unique_names() {
-        assert_eq!(Fault::ALL.len(), 63);
+        assert_eq!(Fault::ALL.len(), 67);
         let mut names: Vec<_> = Fault::ALL.iter().map(|fault| fault.name()).collect();
         names.sort_unstable();
         names.dedup();
-        assert_eq!(names.len(), 63, "two faults of one name: {names:?}");
+        assert_eq!(names.len(), 67, "two faults of one name: {names:?}");
     }
 }

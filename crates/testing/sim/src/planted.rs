@@ -23,6 +23,9 @@ impl Plan {
     pub fn draw_for(fault: Fault, seed: u64) -> Self {
         match fault {
             Fault::LeadersStayAtCutLink | Fault::DiskSpaceIgnored => Plan::draw_liveness(seed),
+            _ if (Fault::AnotherStoreBlamed..=Fault::ForeignNodeStarted).contains(&fault) => {
+                Plan::draw_advice(seed)
+            }
             Fault::MaxTsNotConfined => Plan::draw_with_neighbor(seed),
             _ if (Fault::ChangesInAnotherTerm..=Fault::MaximumExpiresLiveLock).contains(&fault) => {
                 Plan::draw_txn(seed)

@@ -51,9 +51,9 @@ pub(crate) struct World {
     wrong_clocks: BTreeSet<u64>,
     /// The stores whose links are slow.
     slow_links: BTreeSet<u64>,
-    /// When a link was last slow or cut, and when a clone last ran. `strata why` keeps reporting
+    /// When each link was last slow or cut, and when a clone last ran. `strata why` keeps reporting
     /// these problems for a while after they have ended, and the checker must allow that.
-    bad_link_at: Option<Duration>,
+    bad_link_at: BTreeMap<(u64, u64), Duration>,
     clone_at: Option<Duration>,
     /// When a region was last seen without a leader.
     leaderless_at: Option<Duration>,

@@ -288,10 +288,14 @@ impl Cluster {
     /// repaired.
     fn repair_links(&mut self, store: Option<u64>) {
         let is_repaired = |one: u64, other: u64| store.is_none_or(|id| id == one || id == other);
-        if self.network.has_cuts() || !self.world.slow_links.is_empty() {
-            self.world.bad_link_at = Some(self.now());
-        }
         let ids = self.store_ids();
+        for &one in &ids {
+            for &other in &ids {
+                if self.is_bad_link(one, other) {
+                    self.world.bad_link_at.insert((one, other), self.now());
+                }
+            }
+        }
         for &one in &ids {
             for &other in ids.iter().filter(|other| is_repaired(one, **other)) {
                 self.network.heal_link(one, other);

@@ -6,7 +6,7 @@ use strata_control::{Call, Origin, Reply};
 use strata_diagnosis::findings::{Finding, Kind, Remedy, RemedyKind};
 use strata_diagnosis::observer::SHARE_INTERVAL;
 use strata_diagnosis::survey::Diagnosis;
-use strata_proto::metapb::{NodeState, PeerRole, Region};
+use strata_proto::metapb::{NodeState, Peer, PeerRole, Region};
 use strata_proto::stratapb::StatusRequest;
 use strata_raftstore::SYSTEM_REGION_ID;
 
@@ -49,6 +49,14 @@ impl Cluster {
             || self.store(id).options.election_ticks != self.options.store.election_ticks
     }
 
+    /// Returns whether the other nodes can see that a node runs with the token of another cluster.
+    fn is_seen_as_foreign(&self, id: u64) -> bool {
+        self.world.tokens.contains_key(&id)
+            && self.is_running(id)
+            && self.is_misconfigured(id)
+            && !self.network.has_cuts()
+    }
+
     /// Returns whether a store runs on its own data, with the right flags.
     pub(super) fn is_intact(&self, id: u64) -> bool {
         self.is_running(id) && !self.store(id).is_wiped() && !self.is_misconfigured(id)
@@ -66,6 +74,17 @@ impl Cluster {
 
     fn is_cut(&self, one: u64, other: u64) -> bool {
         self.network.is_cut(one, other) || self.network.is_cut(other, one)
+    }
+
+    pub(super) fn is_bad_link(&self, one: u64, other: u64) -> bool {
+        let slow = &self.world.slow_links;
+        one != other && (self.is_cut(one, other) || slow.contains(&one) || slow.contains(&other))
+    }
+
+    /// Returns whether a link is slow or cut, or was so recently.
+    fn was_bad_link(&self, one: u64, other: u64) -> bool {
+        let at = self.world.bad_link_at.get(&(one, other));
+        self.is_bad_link(one, other) || self.is_recent(at.copied())
     }
 
     /// Returns the voters of each region, according to the running replica that has seen the most changes.
@@ -169,16 +188,20 @@ impl Cluster {
             }
             // The probes do not reach every region, so this also looks at the node's replicas.
             Kind::RegionBlocked => {
-                let replicas = self
+                let mut replicas = self
                     .regions
                     .iter()
                     .filter_map(|it| self.store(id).entry(it.id));
-                let has_backlog = replicas
-                    .map(|replica| replica.view.numbers())
-                    .any(|numbers| numbers.applied < numbers.last);
-                let is_slow = |other: &u64| self.slowest_disk_operation(*other) >= SLOW;
+                let is_slow = |peer: &Peer| {
+                    self.stores.contains_key(&peer.store_id)
+                        && self.slowest_disk_operation(peer.store_id) >= SLOW
+                };
+                let waits_for_disk = replicas.any(|replica| {
+                    let numbers = replica.view.numbers();
+                    numbers.applied < numbers.last && replica.region.peers.iter().any(is_slow)
+                });
                 self.slowest_disk_operation(id) >= HANGS
-                    || has_backlog && self.stores.keys().any(is_slow)
+                    || waits_for_disk
                     || self.lacked_leader_lately()
                     || self.takes_writes().is_err()
             }
@@ -216,11 +239,24 @@ impl Cluster {
                     && (!self.is_intact(id) || wrong > 0 && wrong * 2 >= reached.count())
             }
             Kind::NodeRemoved => self.is_running(id) && !members.contains(&id),
-            Kind::LinkCut => self.network.has_cuts(),
+            // A node that is cut off refuses the stores that join meanwhile, which cuts those links too.
+            Kind::LinkCut => {
+                let (links, rejected) = (named_links(&finding.cause), &self.world.rejected);
+                let is_down = |&(one, other): &(u64, u64)| {
+                    self.is_cut(one, other)
+                        || rejected.contains(&(one, other))
+                        || rejected.contains(&(other, one))
+                };
+                self.network.has_cuts() && !links.is_empty() && links.iter().all(is_down)
+            }
+            // One bad link does not show which of its ends is at fault, unless the node has no other.
             Kind::LinkSlow => {
-                !self.world.slow_links.is_empty()
-                    || self.network.has_cuts()
-                    || self.is_recent(self.world.bad_link_at)
+                let ids = self.store_ids();
+                let bad = ids.iter().filter(|other| self.was_bad_link(id, **other));
+                let linked = members
+                    .iter()
+                    .filter(|other| **other != id && self.is_running(**other));
+                bad.count() >= linked.count().clamp(1, 2)
             }
             // This finding can also be right without a clone. A node that is cut off cannot ask any
             // member about a store that has just joined, and refuses it as a possible node of a
@@ -228,7 +264,8 @@ impl Cluster {
             Kind::CopyRefused => {
                 self.is_recent(self.world.clone_at)
                     || finding.cause.contains("no member confirms")
-                        && (self.network.has_cuts() || self.is_recent(self.world.bad_link_at))
+                        && (self.network.has_cuts()
+                            || self.is_recent(self.world.bad_link_at.values().max().copied()))
             }
             // A node judges its clock by those of the nodes that it reaches. If at least half of
             // these clocks are wrong, as with one of two, a correct clock may be reported as the
@@ -243,9 +280,16 @@ impl Cluster {
                     || reached.clone().filter(|other| is_wrong(other)).count() * 2
                         >= reached.count()
             }
-            Kind::NodeUnready => self
-                .control_of(id)
-                .is_some_and(|node| node.unready_reason().is_some()),
+            // A new cluster serves only once all its nodes are admitted.
+            Kind::NodeUnready => {
+                let is_new =
+                    |other: &u64| self.stores.get(other).is_some_and(|it| !it.was_admitted);
+                self.is_running(id)
+                    && (!self.is_intact(id)
+                        || self.store(id).is_reverted
+                        || is_new(&id)
+                        || (1..=self.options.stores).any(|other| is_new(&other)))
+            }
             Kind::ReplicaLags => {
                 self.slowest_disk_operation(id) >= SLOW || self.why_unconverged().is_some()
             }
@@ -326,6 +370,14 @@ impl Cluster {
             if !self.is_true(finding) {
                 return Err(format!("{} is not true", summary(finding)));
             }
+            // The operator skips the start of a lost store, so this looks at every choice.
+            let mut starts = (finding.remedy.choices()).filter(|it| it.kind == RemedyKind::Start);
+            if starts.any(|it| it.store_id.is_some_and(|id| self.is_seen_as_foreign(id))) {
+                return Err(format!(
+                    "{} advises starting a node that runs",
+                    summary(finding)
+                ));
+            }
             if let Ok(remedy) = self.possible_remedy(finding)
                 && let Some(harm) = self.harm(&remedy)
             {
@@ -386,4 +438,11 @@ impl Cluster {
         }
         result.map_err(problem)
     }
+}
+
+/// Returns the links that a `link-cut` finding names to the operator, as "node 1 at A and node 2 at B".
+fn named_links(cause: &str) -> Vec<(u64, u64)> {
+    let id = |text: &str| text.split(' ').next()?.parse().ok();
+    let ids = Vec::from_iter(cause.split("node ").filter_map(id));
+    Vec::from_iter(ids.as_chunks().0.iter().map(|&[one, other]| (one, other)))
 }

@@ -102,30 +102,57 @@ fn sample(half: u64) {
     }
 }
 
-/// Each of these seeds has found a wrong finding or remedy:
-///
-/// * 20159: an outdated replica behind a cut link made a region seem leaderless.
-/// * 21630: a lost store's drain and a full disk were each told to wait for the other.
-/// * 21805: a node with a wrong election timeout hid the addresses of the nodes that knew better.
-/// * 30362 and 30846: a slow disk in the scheduler's majority kept a join and a drain from finishing.
-/// * 31391: a node that was cut off refused a new member, and was itself reported as refused.
-/// * 40463: a running node with an empty directory was cut off, and the advice was to start it.
-/// * 50913: the scheduler lost a store behind a cut link, and the advice was to add a node.
-/// * 51090: a healthy node between a reverted one and a misconfigured one blamed itself.
-/// * 70125: the checker gave the nodes no time to notice a rebuild.
-/// * 80213 and 80921: the checker missed a region whose elections failed on a slow disk.
-/// * 80324: two of three clocks were wrong alike, and the advice only named the third.
-/// * 81985 and 91951: the checker missed a region whose entries waited for a slow or hung disk.
-#[test]
-fn advice_heals_the_seeds_that_have_found_faults() {
-    for seed in [
-        20159, 21630, 21805, 30362, 30846, 31391, 40463, 50913, 51090, 70125, 80213, 80324, 80921,
-        81985, 91951,
-    ] {
-        if let Err(failure) = Plan::draw_advice(seed).run() {
-            panic!("seed {seed}: {failure}");
+/// Declares scenarios that have each found a wrong finding or remedy, or a gap in the checker. They run
+/// with all final checks. A mishap's salt selects its store, and the seed the settings and the timing.
+macro_rules! scenarios {
+    ($($test:ident: $stores:literal stores, $replicas:literal replicas,
+        $($kind:ident($salt:literal))+, seed $seed:literal;)+) => {$(
+        #[test]
+        fn $test() {
+            let plan = Plan {
+                stores: $stores,
+                replicas: $replicas,
+                mishaps: vec![$(Mishap { kind: MishapKind::$kind, salt: $salt }),+],
+                ..Plan::draw_advice($seed)
+            };
+            if let Err(failure) = plan.run() {
+                panic!("{failure}");
+            }
         }
-    }
+    )+};
+}
+
+scenarios! {
+    outdated_replica_behind_a_cut_link_makes_no_region_seem_leaderless:
+        5 stores, 5 replicas, Isolated(16852613368042306785) Isolated(13397795437753685339), seed 20159;
+    drain_of_a_lost_store_and_a_full_disk_do_not_wait_for_each_other:
+        5 stores, 3 replicas, ReplacedElsewhere(10538738296112988033) FullSmallDisk(9570581866285223965), seed 21630;
+    node_with_a_wrong_timeout_leads_to_the_nodes_that_know_better:
+        3 stores, 3 replicas, WrongTimeout(6075903601167014113) Isolated(14505248123359507171), seed 21805;
+    join_finishes_with_a_slow_disk_in_the_majority_of_the_scheduler:
+        3 stores, 3 replicas, LostDiskAndToken(328120126480665353) SlowSyncs(10825490049895435753), seed 30362;
+    drain_finishes_with_a_slow_disk_in_the_majority_of_the_scheduler:
+        4 stores, 3 replicas, LostMachine(16318813367850248231) SlowSyncs(644590176720495783), seed 30846;
+    isolated_node_that_refuses_a_new_member_is_not_reported_as_refused:
+        4 stores, 3 replicas, Isolated(8746259305920213796) Unmounted(10638845512477024525), seed 31391;
+    isolated_node_that_runs_on_an_empty_directory_is_not_to_be_started:
+        5 stores, 5 replicas, Isolated(5936110729276664309) Unmounted(12315307446500639470), seed 40463;
+    store_that_is_lost_behind_a_cut_link_needs_no_new_node:
+        3 stores, 3 replicas, CutLink(8783570049013310465) SlowReads(1088656405790231377), seed 50913;
+    healthy_node_between_a_reverted_and_a_misconfigured_one_does_not_blame_itself:
+        3 stores, 3 replicas, Reverted(11834924036657855529) WrongTimeout(7647954720314488763), seed 51090;
+    checker_gives_the_nodes_time_to_notice_a_rebuild:
+        3 stores, 3 replicas, Reverted(2521670911332858101) AllDisksFull(17761452327862911112), seed 70125;
+    checker_sees_elections_fail_on_a_slow_and_a_hung_disk:
+        5 stores, 3 replicas, SlowSyncs(2941715692643964395) HungDisk(4954004723251009876), seed 80213;
+    checker_sees_elections_fail_on_a_slow_disk_after_a_replacement:
+        3 stores, 3 replicas, ReplacedInPlace(9379079154384811238) SlowSyncs(5710285861083414120), seed 80921;
+    two_clocks_that_are_wrong_alike_are_set:
+        3 stores, 3 replicas, WrongClock(4241533715958029846) WrongClock(12669324339367501053), seed 80324;
+    checker_sees_entries_wait_for_a_slow_disk:
+        5 stores, 3 replicas, LostDisk(11148070343569961238) SlowSyncs(15474048283323575983), seed 81985;
+    checker_sees_entries_wait_for_a_hung_disk:
+        5 stores, 3 replicas, WrongTimeout(17362062262820098215) HungDisk(3641119387198242776), seed 91951;
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Tests that each planted fault is detected by two of the default seeds, or has a scripted test.
 
+mod advice;
 mod control_plane;
 #[path = "../common/default_seeds.rs"]
 mod default_seeds;
@@ -86,6 +87,7 @@ fn planted_fault_that_ignores_disk_space_is_detected_in_liveness_mode() {
 fn every_fault_has_a_test() {
     let mut tested = [
         TESTED,
+        advice::FAULTS,
         control_plane::FAULTS,
         Fault::RARE_IN_RAFT,
         Fault::RARE_IN_RAFTSTORE,
@@ -94,5 +96,6 @@ fn every_fault_has_a_test() {
     .concat();
     tested.push(split_clock::FAULT);
     tested.sort_unstable();
+    tested.dedup();
     assert_eq!(tested, Fault::ALL);
 }
