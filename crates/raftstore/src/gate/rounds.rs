@@ -36,7 +36,7 @@ use crate::request::pending::PendingRequest;
 
 /// While a store has not responded, it gets another round only after this time. A near store thus
 /// gets few, large rounds.
-const ROUND_GAP: Duration = Duration::from_millis(1);
+const ROUND_GAP: Duration = Duration::from_millis(4);
 /// A distant store gets up to this many rounds without a gap, so that a read that closely follows
 /// another does not wait for two round trips.
 const EARLY_ROUNDS_MAX: u128 = 4;
@@ -282,8 +282,7 @@ impl Rounds {
 impl Link {
     fn is_busy(&self, now: Duration) -> bool {
         let gaps = self.round_trip.as_nanos() / ROUND_GAP.as_nanos();
-        self.unanswered >= (gaps / 2).clamp(1, EARLY_ROUNDS_MAX)
-            && now < self.last_sent_at + ROUND_GAP
+        self.unanswered >= gaps.clamp(1, EARLY_ROUNDS_MAX) && now < self.last_sent_at + ROUND_GAP
     }
 
     /// Returns how long a response will probably take.

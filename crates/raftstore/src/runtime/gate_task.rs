@@ -10,6 +10,7 @@ use std::time::Duration;
 use slog::Logger;
 use strata_storage::Engine;
 use tokio::sync::{Notify, oneshot};
+use tokio::task::yield_now;
 use tokio::time::{MissedTickBehavior, interval};
 
 use super::Transport;
@@ -48,6 +49,8 @@ impl<E: Engine> GateDriver<E> {
                 () = self.needs_flush.notified() => {}
                 _ = ticks.tick() => {}
             }
+            // The scheduler would run this task right after the first read of a burst.
+            yield_now().await;
             self.flush();
         }
     }
