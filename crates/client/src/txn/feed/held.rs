@@ -17,6 +17,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use strata_keys::ends_before;
+use strata_proto::metapb::Peer;
 use strata_proto::stratapb::{SurveyRequest, SurveyedReplica};
 
 use super::Feed;
@@ -88,6 +89,17 @@ impl HeldSurveys {
             self.0.insert(store_id, held);
         }
         feed.is_settled() && self.0.values().all(|held| !held.has_failed)
+    }
+
+    /// Returns whether at least one store reports the changes of each region.
+    pub(crate) fn covers(&self, feed: &Feed) -> bool {
+        let reports = |peer: &Peer| {
+            self.0
+                .get(&peer.store_id)
+                .is_some_and(|held| !held.has_failed)
+        };
+        let mut regions = feed.cursors.values().flat_map(|cursor| &cursor.region);
+        regions.all(|region| region.peers.iter().any(reports))
     }
 
     /// Waits for a change after the feed's cursors, at most until `timer` completes.

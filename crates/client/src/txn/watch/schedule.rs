@@ -49,7 +49,8 @@ impl Watcher {
             // than waking each on its own.
             let passed = now.as_nanos() % step.as_nanos().max(1);
             let tick_at = now + step - Duration::from_nanos(passed as u64);
-            set_at_rest(limits, is_idle);
+            // A feed that only polls does not know of a commit until its next poll.
+            set_at_rest(limits, is_idle && self.held.covers(feed));
             let timer = async {
                 sleep_until(backend, if is_last { round_at } else { tick_at }).await;
                 if is_last && let Some(limits) = limits {

@@ -31,6 +31,7 @@ struct Seen {
     rounds: u64,
     /// The time at which a watch delivered each put.
     puts: Vec<Duration>,
+    is_at_rest: bool,
 }
 
 /// Limits that let a watch idle for 30 s. An event that arrives sooner must therefore be due to a
@@ -45,6 +46,10 @@ impl WatchLimits for Patient {
 
     fn idle_time(&mut self) -> Duration {
         30 * SECOND
+    }
+
+    fn set_at_rest(&mut self, is_at_rest: bool) {
+        self.0.lock().is_at_rest = is_at_rest;
     }
 
     fn resize(&mut self, _: usize) -> TxnResult<()> {
@@ -283,4 +288,19 @@ fn watches_poll_like_one_until_older_stores_are_upgraded() {
     assert!(scene.usual_delay(ms(20)) < PUSHED_DELAY_MAX);
     let (polls, _) = scene.cost(|scene| scene.cluster.run_for(5 * SECOND));
     assert!(polls <= 20, "{polls}");
+}
+
+/// The HTTP API tells a waiting request that nothing has changed only while its watch is at rest.
+#[test]
+fn watch_is_at_rest_only_while_some_store_reports_its_changes() {
+    for refusing in 0..=3 {
+        let mut scene = Scene::new(1, |cluster| {
+            (1..=refusing).for_each(|store| cluster.set_holds_surveys(store, false));
+        });
+        let seen = scene.seen.clone();
+        let rests = scene
+            .cluster
+            .run_until(3 * SECOND, |_| seen.lock().is_at_rest);
+        assert_eq!(rests, refusing < 3, "{refusing} stores refuse");
+    }
 }
