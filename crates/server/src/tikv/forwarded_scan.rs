@@ -33,6 +33,9 @@ use crate::security::Caller;
 const RESPONSE_BYTES_MAX: usize = 4 << 20;
 /// The pause before a scan starts again.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
+/// How long a scan first waits for one leader. It holds memory meanwhile, so a frozen leader must not
+/// keep it long. Each further attempt waits a little longer, for the sake of slow links.
+const FIRST_PART_TIME: Duration = Duration::from_secs(1);
 
 impl TikvService {
     /// Serves a unary raw scan.
@@ -60,8 +63,9 @@ impl TikvService {
             return Err(Status::failed_precondition(&error.message));
         }
         let forwarding = async {
+            let mut part_time = FIRST_PART_TIME;
             loop {
-                let read = self.forward(caller.clone(), scan.clone(), time);
+                let read = self.forward(caller.clone(), scan.clone(), time.min(part_time));
                 let size = |rows: &Result<Option<Vec<KvPair>>, Status>| {
                     rows.iter()
                         .flatten()
@@ -78,6 +82,7 @@ impl TikvService {
                 }
                 // A scan that waits for a leader holds no memory, so it does not delay the others.
                 sleep(RETRY_PAUSE).await;
+                part_time += FIRST_PART_TIME / 4;
             }
         };
         let left = deadline.saturating_sub(self.store.now());
