@@ -34,8 +34,10 @@ pub(super) struct Share {
     pub(super) scans: Semaphore,
     /// The reads that wait for memory. The limit on watchers bounds their number.
     queue: Mutex<()>,
-    /// Notified repeatedly while a read of any scope waits for memory.
+    /// Notified repeatedly while a read waits because the memory of all scopes is short.
     shortage: Arc<Notify>,
+    /// Notified instead if only this share is full, which other scopes cannot help.
+    own_shortage: Notify,
 }
 
 impl Share {
@@ -46,13 +48,17 @@ impl Share {
             scans: Semaphore::new(SCANS_MAX),
             queue: Mutex::default(),
             shortage,
+            own_shortage: Notify::new(),
         }
     }
 
     /// Completes once [`SLOW_TIME`] has passed, and another read waits for memory.
     pub(super) async fn wanted_back(&self) {
         sleep(SLOW_TIME).await;
-        self.shortage.notified().await;
+        tokio::select! {
+            () = self.shortage.notified() => {}
+            () = self.own_shortage.notified() => {}
+        }
     }
 
     pub(super) fn retries(&self) -> Retries<'_> {
@@ -91,6 +97,7 @@ impl Retries<'_> {
             budget,
             queue,
             shortage,
+            own_shortage,
             ..
         } = self.share;
         self.wanted_bytes = (budget.limit / 4 * 3).min(2 * self.wanted_bytes);
@@ -103,7 +110,10 @@ impl Retries<'_> {
                 if budget.free() >= self.wanted_bytes {
                     return;
                 }
-                shortage.notify_waiters();
+                match budget.used() + self.wanted_bytes > budget.limit {
+                    true => own_shortage.notify_waiters(),
+                    false => shortage.notify_waiters(),
+                }
             }
         };
         timeout_at(self.deadline, waiting)
@@ -130,6 +140,22 @@ mod tests {
         assert_eq!(began.elapsed(), WAIT_TIME_MAX);
         drop(held);
         full.retries().wait(exhausted()).await.unwrap();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn full_share_asks_no_other_scope_for_memory() {
+        let (backlogs, shortage) = (
+            MemoryBudget::new(16 * BATCH_BYTES),
+            Arc::<Notify>::default(),
+        );
+        let [full, other] = [(); 2].map(|()| Share::new(&backlogs, shortage.clone()));
+        let mut held = full.budget.reservation();
+        held.resize(full.budget.limit).unwrap();
+        let mut retries = full.retries();
+        tokio::select! {
+            () = other.wanted_back() => panic!("the other scope was asked"),
+            waited = retries.wait(exhausted()) => assert!(waited.is_err()),
+        }
     }
 
     #[tokio::test(start_paused = true)]
