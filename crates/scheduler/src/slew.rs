@@ -9,7 +9,7 @@
 //! * Every oscillator drifts, and the time daemon compensates for that. Only a higher rate is a slew.
 //! * The daemon often makes small, fast corrections. They are forgotten when they end.
 //! * The raw clock of some virtual machines is far off for good. A high rate therefore counts only if
-//!   the rate was ordinary at some time, before or afterwards.
+//!   the rate was ordinary for some seconds, before or afterwards.
 
 use std::time::Duration;
 
@@ -18,6 +18,8 @@ use std::time::Duration;
 const DRIFT_PPM_MAX: u128 = 300;
 /// The shortest time over which a rate is measured, because two clocks cannot be read at the same instant.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
+/// This many ordinary samples in a row show that the raw clock is usable. One could be noise.
+const STEADY_SAMPLES_MIN: u32 = 3;
 /// A slew that moves the clock by less is forgotten when it ends.
 const RECORDED_US_MIN: u64 = 250_000;
 
@@ -26,7 +28,8 @@ const RECORDED_US_MIN: u64 = 250_000;
 pub(crate) struct Slews {
     /// The monotonic time and the adjustment of the last sample.
     last: Option<(Duration, i64)>,
-    has_been_steady: bool,
+    /// The number of ordinary samples in a row. It stays once it reaches [`STEADY_SAMPLES_MIN`].
+    steady_samples: u32,
     current_us: i64,
     ended_us: i64,
 }
@@ -42,15 +45,24 @@ impl Slews {
         }
         self.last = Some((now, adjustment_us));
         let (change_us, doublings) = (adjustment_us - earlier_us, self.doublings());
+        let was_trusted = self.is_trusted();
         if u128::from(change_us.unsigned_abs()) * 1_000_000 > elapsed.as_micros() * DRIFT_PPM_MAX {
             self.current_us += change_us;
+            if !was_trusted {
+                self.steady_samples = 0;
+            }
         } else {
             if doublings.is_some() {
                 self.ended_us += self.current_us;
             }
-            (self.current_us, self.has_been_steady) = (0, true);
+            self.current_us = 0;
+            self.steady_samples += u32::from(!was_trusted);
         }
-        self.doublings() != doublings
+        self.doublings() != doublings || !was_trusted && self.total_ms() != 0
+    }
+
+    fn is_trusted(&self) -> bool {
+        self.steady_samples == STEADY_SAMPLES_MIN
     }
 
     /// Returns how often the current slew has doubled since it was first recorded, or `None` before that.
@@ -61,7 +73,7 @@ impl Slews {
     /// Returns how far the slews have moved the clock.
     pub fn total_ms(&self) -> i64 {
         let total_us = self.ended_us + self.current_us;
-        if self.has_been_steady {
+        if self.is_trusted() {
             total_us / 1000
         } else {
             0
@@ -97,12 +109,12 @@ mod tests {
         assert_eq!(run(&[(5, 0), (6_000, -500), (5, 0)]), (-3_000, 5));
         assert_eq!(run(&[(5, 0), (36, 83_334)]), (3_000, 4));
         // This leader was elected during the slew.
-        assert_eq!(run(&[(36, -83_334), (5, 0)]), (-3_000, 5));
+        assert_eq!(run(&[(36, -83_334), (5, 0)]), (-3_000, 6));
     }
 
     #[test]
     fn slew_of_an_hour_needs_few_readings() {
-        assert_eq!(run(&[(1, 0), (DAY / 2, -83_334), (1, 0)]).1, 15);
+        assert_eq!(run(&[(5, 0), (DAY / 2, -83_334), (1, 0)]).1, 15);
     }
 
     #[test]
@@ -117,5 +129,6 @@ mod tests {
     #[test]
     fn raw_clock_that_is_always_far_off_is_not_a_slew() {
         assert_eq!(run(&[(DAY, -30_000)]).0, 0);
+        assert_eq!(run(&[(3_600, -400), (2, -250)].repeat(24)).0, 0);
     }
 }
