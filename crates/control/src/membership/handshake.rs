@@ -227,7 +227,7 @@ impl Cluster {
             runs: &runs,
             incarnation,
             is_avoided: self.book.avoids(peer.address),
-            is_vouched: self.process.vouched.contains(&(peer.id, peer.incarnation)),
+            is_vouched: self.process.vouched.contains(&peer.voucher()),
             heard,
         };
         judge(&own, peer).map(|()| record(&mut runs))

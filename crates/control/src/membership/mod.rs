@@ -75,8 +75,8 @@ pub struct Process {
     pub election_timeout: Duration,
     /// A nonzero number that distinguishes this process from all others of the same store.
     pub boot: u64,
-    /// The store IDs and incarnations that the operator has declared to be members, with `--vouch`.
-    pub vouched: Vec<(u64, u64)>,
+    /// The nodes that the operator has declared to be members, as `ID:INCARNATION@ADDRESS`.
+    pub vouched: Vec<String>,
 }
 
 impl Process {

@@ -17,8 +17,8 @@ const REMEMBERED_MAX: usize = 16;
 /// A process is reported for this long after its last refusal.
 const REPORTED_TIME: Duration = Duration::from_secs(60);
 /// A reason is truncated to this many characters, because it includes the sender's address. The advice
-/// at its end must fit, after the longest host name.
-const REASON_CHARS_MAX: usize = 600;
+/// at its end must fit, with two mentions of the longest host name.
+const REASON_CHARS_MAX: usize = 900;
 
 /// The reason for each refusal and its expiry, by store ID and address. A handshake has no clock,
 /// so the expiry stays unset until the next call of [`Cluster::strangers()`].

@@ -66,6 +66,14 @@ pub(super) struct HandshakePeer<'a> {
     pub testimony: &'a Option<Testimony>,
 }
 
+impl HandshakePeer<'_> {
+    /// Returns the value of `--vouch` for this peer. A copy of its disk has the same ID and incarnation,
+    /// and a node of a copied cluster may later have its address, so the value names all three.
+    pub(super) fn voucher(&self) -> String {
+        format!("{}:{:016x}@{}", self.id, self.incarnation, self.address)
+    }
+}
+
 macro_rules! presented_in {
     ($($message:ty),+) => {$(
         impl<'a> From<&'a $message> for HandshakePeer<'a> {
@@ -99,7 +107,7 @@ pub(super) struct Knowledge<'a> {
     /// Whether this process has found out that it is a clone, and the peer's address belongs to the
     /// cluster of its original.
     pub is_avoided: bool,
-    /// Whether the operator has declared the peer's data directory to be a member's, with `--vouch`.
+    /// Whether the operator has declared the peer to be a member's, with `--vouch`.
     pub is_vouched: bool,
     /// What other stores responded when this one asked them about the peer (`inquiry`).
     pub heard: &'a [JoinResponse],
@@ -150,8 +158,8 @@ pub(super) fn judge(own: &Knowledge, peer: &HandshakePeer) -> HandshakeVerdict {
         && !is_outdated(own, peer)
     {
         let reason = format!(
-            "{UNCONFIRMED_MARKER} {id} at {address}, which may have joined a copy of the cluster (if it is a member, restart store {own_id} with --vouch {id}:{:016x})",
-            peer.incarnation
+            "{UNCONFIRMED_MARKER} {id} at {address}, which may have joined a copy of the cluster (if it is a member, restart store {own_id} with --vouch {})",
+            peer.voucher()
         );
         return Err((Case::Stranger, Refusal::new(Cause::Unconfirmed(id), reason)));
     }

@@ -40,8 +40,8 @@ pub struct NodeOptions {
     pub join: Vec<String>,
     /// `--peers`: more addresses at which other nodes may listen.
     pub peers: Vec<String>,
-    /// `--vouch`: the IDs and incarnations of stores that are members, although no other confirms it.
-    pub vouch: Vec<(u64, u64)>,
+    /// `--vouch`: the nodes that are members, although no other confirms it.
+    pub vouch: Vec<String>,
     /// `--labels`: the store's labels.
     pub labels: Vec<StoreLabel>,
     /// `--cluster-token`, if given.

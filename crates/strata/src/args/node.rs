@@ -23,10 +23,14 @@ fn member(word: &str) -> Result<(u64, String), String> {
     }
 }
 
-fn directory(word: &str) -> Result<(u64, u64), &'static str> {
-    let parse = |(id, hex): (&str, &str)| id.parse().ok().zip(u64::from_str_radix(hex, 16).ok());
-    (word.split_once(':').and_then(parse))
-        .ok_or("expected ID:INCARNATION, as the refusal prints it")
+fn voucher(word: &str) -> Result<String, &'static str> {
+    let directory = word
+        .split_once('@')
+        .and_then(|(directory, _)| directory.split_once(':'));
+    (directory
+        .filter(|(_, incarnation)| incarnation.len() == 16)
+        .map(|_| word.to_owned()))
+    .ok_or("expected ID:INCARNATION@ADDRESS, as the refusal prints it")
 }
 
 #[derive(Debug, Args)]
@@ -63,8 +67,8 @@ pub struct NodeArgs {
     pub peers: Vec<String>,
     /// Accept this store as a member, although no other member confirms it. Copy the value from the
     /// refusal `no member confirms store N`.
-    #[arg(long, value_name = "ID:INCARNATION,...", value_delimiter = ',', value_parser = directory)]
-    pub vouch: Vec<(u64, u64)>,
+    #[arg(long, value_name = "ID:INCARNATION@ADDRESS", value_delimiter = ',', value_parser = voucher)]
+    pub vouch: Vec<String>,
     /// Location of the node. The replicas of a region are placed in different zones if possible,
     /// and otherwise on different hosts.
     #[arg(long, value_name = "zone=NAME,host=NAME", value_delimiter = ',', value_parser = label)]

@@ -132,7 +132,7 @@ pub struct Node {
     /// The flags `--initial-cluster`, `--join` and `--vouch`.
     pub initial: BTreeMap<u64, String>,
     pub join: Vec<String>,
-    pub vouch: Vec<(u64, u64)>,
+    pub vouch: Vec<String>,
     pub running: Option<Running>,
 }
 

@@ -189,10 +189,8 @@ impl World {
         {
             let (node, newcomer) = (&self.nodes[index], self.nodes[other].cluster().unwrap());
             let (id, incarnation) = (newcomer.store_id, newcomer.incarnation);
-            let advice = format!(
-                "restart store {} with --vouch {id}:{incarnation:016x})",
-                node.id
-            );
+            let voucher = format!("{id}:{incarnation:016x}@{}", self.nodes[other].port.address);
+            let advice = format!("restart store {} with --vouch {voucher})", node.id);
             let process = node.running.as_ref().unwrap();
             let reasons = process.cluster.strangers(self.network.lock().now);
             if reasons.iter().any(|reason| reason.ends_with(&advice))
@@ -204,7 +202,7 @@ impl World {
                         .insert("a store stands in for one that lost the scheduler");
                 }
                 self.stop(&[index]);
-                self.nodes[index].vouch.push((id, incarnation));
+                self.nodes[index].vouch.push(voucher);
                 self.start(&[index]);
                 return true;
             }

@@ -146,11 +146,15 @@ fn old_address_on_the_command_line_vouches_for_no_node_of_a_copy() {
     world.start(&copies);
     world.run(10);
     let newcomer = world.join(1).unwrap();
+    let incarnation = world.nodes[newcomer].cluster().unwrap().incarnation;
     world.stop(&[copies[0], copies[1], newcomer]);
     // Store 3 must refuse the copy's node although that takes an address in its `--join`, and has
-    // the ID, but not the incarnation, of a store for which the operator has vouched.
+    // the ID and either the address or the incarnation of a node for which the operator has vouched.
     world.nodes[2].join.truncate(1);
-    world.nodes[2].vouch.push((4, 1));
+    world.nodes[2].vouch = vec![
+        format!("4:{:016x}@{named}", 1),
+        format!("4:{incarnation:016x}@elsewhere:1"),
+    ];
     world.nodes[newcomer].port.address = named;
     world.start(&[2, newcomer]);
     world.run(60);
