@@ -249,6 +249,13 @@ impl Cluster {
                 };
                 self.network.has_cuts() && !links.is_empty() && links.iter().all(is_down)
             }
+            Kind::LinkSlow if finding.store_id.is_none() => {
+                let links = named_links(&finding.cause);
+                !links.is_empty()
+                    && links
+                        .iter()
+                        .all(|&(one, other)| self.was_bad_link(one, other))
+            }
             // One bad link does not show which of its ends is at fault, unless the node has no other.
             Kind::LinkSlow => {
                 let ids = self.store_ids();
@@ -440,9 +447,11 @@ impl Cluster {
     }
 }
 
-/// Returns the links that a `link-cut` finding names to the operator, as "node 1 at A and node 2 at B".
+/// Returns the links that a finding names, as "node 1 at A and node 2 at B" or "nodes 1 and 2".
 fn named_links(cause: &str) -> Vec<(u64, u64)> {
-    let id = |text: &str| text.split(' ').next()?.parse().ok();
-    let ids = Vec::from_iter(cause.split("node ").filter_map(id));
+    let words = Vec::from_iter(cause.split(' '));
+    let named =
+        (words.array_windows()).filter(|[before, _]| ["node", "nodes", "and"].contains(before));
+    let ids = Vec::from_iter(named.filter_map(|[_, id]| id.parse().ok()));
     Vec::from_iter(ids.as_chunks().0.iter().map(|&[one, other]| (one, other)))
 }
