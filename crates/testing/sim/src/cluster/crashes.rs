@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use rand::RngExt;
+use rand_chacha::ChaCha8Rng;
 use strata_storage::EngineError;
 
 use crate::checks::violation::Violation;
@@ -100,6 +101,14 @@ impl Cluster {
         self.end_control(id);
         self.break_streams_of(id);
         self.fail_calls_of(id);
+    }
+
+    /// Pauses a process. Unless reads rely on leases, its clock may stop too.
+    pub(crate) fn draw_pause(&mut self, id: u64, length: Duration, rng: &mut ChaCha8Rng) {
+        match !self.options.store.lease_reads && self.store(id).is_up() && rng.random() {
+            true => self.pause_machine(id, length),
+            false => self.pause_store(id, length),
+        }
     }
 
     /// Pauses a store's virtual machine, whose monotonic clock stops too.

@@ -239,15 +239,6 @@ impl Cluster {
         }
     }
 
-    /// Pauses a process. Unless reads rely on leases, its clock may stop too.
-    fn draw_pause(&mut self, id: u64, bounds: (Duration, Duration), rng: &mut ChaCha8Rng) {
-        let length = between(rng, bounds);
-        match !self.options.store.lease_reads && self.store(id).is_up() && rng.random() {
-            true => self.pause_machine(id, length),
-            false => self.pause_store(id, length),
-        }
-    }
-
     fn apply_fault(&mut self, kind: FaultKind, rng: &mut ChaCha8Rng) -> Option<Repair> {
         let stores = self.store_ids();
         let one = stores[rng.random_range(0..stores.len())];
@@ -293,8 +284,8 @@ impl Cluster {
                     self.draw_outage(id, Crash::Power, SHORT_OUTAGE, rng);
                 }
             }
-            FaultKind::Pause => self.draw_pause(one, SHORT_PAUSE, rng),
-            FaultKind::LongPause => self.draw_pause(one, LONG_PAUSE, rng),
+            FaultKind::Pause => self.draw_pause(one, between(rng, SHORT_PAUSE), rng),
+            FaultKind::LongPause => self.draw_pause(one, between(rng, LONG_PAUSE), rng),
             FaultKind::StuckShards => self.stall_shards(one, between(rng, STALL)),
             FaultKind::SlowFlushes => {
                 slow_flushes::SlowFlushes::start(self, one, between(rng, FLUSH_WAIT))

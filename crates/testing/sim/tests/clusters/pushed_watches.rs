@@ -280,7 +280,8 @@ fn watches_poll_like_one_until_older_stores_are_upgraded() {
             "{polls}, {requests}"
         );
         let delay = scene.delay();
-        assert!(delay < ms(250), "{delay:?}");
+        // Two polls, and one round whose reads a majority confirms.
+        assert!(delay < ms(232) + PUSHED_DELAY_MAX, "{delay:?}");
         scene.cluster.set_holds_surveys(upgraded, true);
         scene.cluster.run_for(SECOND);
     }

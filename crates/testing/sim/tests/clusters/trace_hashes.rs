@@ -11,11 +11,11 @@ use strata_sim::{FaultKind, Mix, Scenario};
 
 /// Seeds of the default swarm with the hashes of their traces.
 const HASHES: [(u64, u64); 5] = [
-    (1, 0x8632b9c5c4fdf2d7),
-    (2, 0x7eb5fc0ce0f8f050),
+    (1, 0xe2c19f88c9b506b9),
+    (2, 0x7984c4e2c03570c4),
     (3, 0x82183eb1e753b8ee),
-    (5, 0xffebaaf3ffbdf89a),
-    (8, 0x8f63c1e6996ba130),
+    (5, 0xacf90a5cc05de3f3),
+    (8, 0x021f6f1b15bf49d8),
 ];
 
 fn hash(seed: u64) -> u64 {
