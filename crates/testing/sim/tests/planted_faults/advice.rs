@@ -38,7 +38,7 @@ macro_rules! detected {
 
 detected! {
     planted_fault_naming_a_good_link_as_cut_is_detected: AnotherStoreBlamed, CutLink => "link-cut (" "is not true";
-    planted_fault_blaming_the_far_end_of_slow_links_is_detected: AnotherStoreBlamed, SlowLinks => "link-slow (" "is not true";
+    planted_fault_blaming_a_good_disk_is_detected: AnotherStoreBlamed, SlowSyncs => "disk-slow (" "is not true";
     planted_fault_advising_a_needless_salvage_is_detected: SalvageAdvisedFirst, Stopped Stopped => "but no majority is lost";
     planted_fault_hiding_full_disks_is_detected: FullDiskUnreported, AllDisksFull => "no problem is reported, but";
     planted_fault_advising_to_start_a_running_node_is_detected: ForeignNodeStarted, LostDiskAndToken => "starting a node that runs";
