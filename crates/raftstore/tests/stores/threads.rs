@@ -375,7 +375,12 @@ fn engine_write_that_would_stall_runs_on_the_apply_thread() {
         runtime: runtime.handle().clone(),
     };
     let snapshots = SnapshotManager::open(MemFiles::new(), u64::MAX).unwrap();
-    let options = StoreOptions::default();
+    // Another region's batch may meet the stall. With a single Raft shard, the put then queues
+    // behind that batch, so the batch is counted before the put is acknowledged.
+    let options = StoreOptions {
+        raft_shards: 1,
+        ..StoreOptions::default()
+    };
     let store = Store::start(1, options, engines.clone(), snapshots, dependencies).unwrap();
     let cluster = Cluster {
         stores: vec![store],
