@@ -30,7 +30,9 @@
 
 use std::borrow::Cow;
 
-use strata_keys::{EncodedKey, Mode, PlainKey, Space, may_be_boundary, memcomparable, prefix_end};
+use strata_keys::{
+    EncodedKey, Mode, PREFIX_BYTES, PlainKey, Space, may_be_boundary, memcomparable, prefix_end,
+};
 use strata_proto::stratapb::RawSpace;
 
 use crate::engine::Cf;
@@ -326,29 +328,38 @@ pub fn data_end_key(end_key: &[u8]) -> Vec<u8> {
 }
 
 /// Returns a region boundary in `(before, after]`. Both arguments are data keys without the `z`
-/// prefix. The result is a memcomparable encoding if possible, and otherwise `after` itself.
-/// Returns `None` if no valid boundary is found, or if the arguments are two MVCC versions of one
-/// key.
+/// prefix. The result is a memcomparable encoding if possible. Every user can list the boundaries,
+/// so it has only as much of a key as separates the two. Returns `None` if no valid boundary is
+/// found, or if the arguments are two MVCC versions of one key.
 ///
 /// # Panics
 /// If the keys are not in ascending order.
 #[must_use]
 pub fn boundary_between(before: &[u8], after: &[u8]) -> Option<Vec<u8>> {
     assert!(before < after, "{before:?} does not precede {after:?}");
-    if memcomparable::is_encoding(after) {
-        return Some(after.to_vec());
-    }
     let unversioned = &after[..after.len().saturating_sub(TIMESTAMP_BYTES)];
-    if memcomparable::is_encoding(unversioned) {
-        return (before < unversioned).then(|| unversioned.to_vec());
+    let mut encodings = [after, unversioned].into_iter();
+    if let Some(key) = encodings.find_map(memcomparable::decode_exact) {
+        let prefix = shortest_prefix(&key, |prefix| before < &memcomparable::encode(prefix)[..]);
+        return prefix.map(memcomparable::encode);
     }
-    // Try the encoding of the first eight bytes of `before` as the boundary. If `before` has at
-    // least eight bytes, the ninth byte of the encoding is the marker 0xFF. The encoding then sorts
-    // after most plain keys that start with the same eight bytes.
-    let encoded = memcomparable::encode(&before[..before.len().min(8)]);
-    let fits = before < &encoded[..] && &encoded[..] <= after;
-    let boundary = if fits { encoded } else { after.to_vec() };
+    let prefix = shortest_prefix(after, |prefix| before < prefix)?;
+    // An encoding pads a short key with zeros, so that of `prefix` sorts before most longer keys. If
+    // `before` has at least eight bytes, the encoding of those has the marker 0xFF as its ninth byte,
+    // and so sorts after most plain keys that start with them.
+    let encoded = [prefix, &before[..before.len().min(8)]].map(memcomparable::encode);
+    let fits = |encoded: &Vec<u8>| before < &encoded[..] && &encoded[..] <= after;
+    let boundary = (encoded.into_iter().find(fits)).unwrap_or_else(|| prefix.to_vec());
     may_be_boundary(&boundary).then_some(boundary)
+}
+
+/// Returns the shortest prefix of `key` that `is_enough`, which must then hold for longer ones too.
+fn shortest_prefix(key: &[u8], is_enough: impl Fn(&[u8]) -> bool) -> Option<&[u8]> {
+    // Less of such a key would look like the start of a keyspace, which merges never remove.
+    let least = Mode::of(key).map_or(1, |_| PREFIX_BYTES + 1).min(key.len());
+    let prefixes = Vec::from_iter((least..=key.len()).map(|length| &key[..length]));
+    let first = prefixes.partition_point(|prefix| !is_enough(prefix));
+    prefixes.get(first).copied()
 }
 
 fn region_raft(region_id: u64, suffix: u8) -> Vec<u8> {

@@ -229,7 +229,7 @@ mod tests {
         assert!((found.share - 0.83).abs() < 0.01, "{}", found.share);
         // Each split key is an encoded key between two sampled keys.
         let begins = found.cuts.iter().map(|cut| &cut[..7]);
-        assert!(begins.eq(["user024", "user049", "user074"].map(str::as_bytes)));
+        assert!(begins.eq(["user024", "user05\0", "user074"].map(str::as_bytes)));
         assert_eq!(
             observe_periods(&mut busy, PERIODS - 1, 20, spread),
             None,

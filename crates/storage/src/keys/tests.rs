@@ -55,6 +55,35 @@ fn boundary_between_two_keys_is_a_memcomparable_encoding_if_possible() {
 }
 
 #[test]
+fn boundary_has_only_as_much_of_a_key_as_separates_it() {
+    let encode = |key: &str| memcomparable::encode(key.as_bytes());
+    let versioned = |key: &str| [encode(key), vec![0xfe; TIMESTAMP_BYTES]].concat();
+    for (before, after, expected) in [
+        ("shop/session/1f00", "shop/session/2bb15b", "shop/session/2"),
+        ("shop/a", "shop/a-secret", "shop/a-"),
+        ("billing/9", "shop/session/2bb15b", "s"),
+        ("x\0\0\x07alice", "x\0\0\x07bob", "x\0\0\x07b"),
+        // Not `rabb`, which looks like the start of a keyspace.
+        ("queue", "rabbit", "rabbi"),
+    ] {
+        let expected = Some(encode(expected));
+        assert_eq!(boundary_between(&encode(before), &encode(after)), expected);
+        assert_eq!(
+            boundary_between(&versioned(before), &versioned(after)),
+            expected
+        );
+    }
+    let raw = |before: &str, after: &str| boundary_between(before.as_bytes(), after.as_bytes());
+    assert_eq!(
+        raw("shop/session/1f00", "shop/session/2bb15b").unwrap(),
+        b"shop/session/2"
+    );
+    assert_eq!(raw("a-secret", "b-secret"), Some(encode("b")));
+    let newer = [encode("key"), vec![0x01; TIMESTAMP_BYTES]].concat();
+    assert_eq!(boundary_between(&newer, &versioned("key")), None);
+}
+
+#[test]
 fn keys_have_the_documented_bytes() {
     assert_eq!(store_ident(), [1, 1]);
     assert_eq!(
