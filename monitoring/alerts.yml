@@ -426,6 +426,15 @@ groups:
         annotations:
           summary: "requests may be slower because one node handles most of the load"
           description: "spread the load: give sequential keys a varying prefix, and cache frequently read keys in the client"
+      - alert: StrataClusterOpen
+        expr: max by (job, kind) (strata_finding{kind="cluster-open"}) > 0
+        for: 1m
+        labels:
+          kind: cluster-open
+          severity: warning
+        annotations:
+          summary: "anyone who can connect has full access"
+          description: "enable TLS and access control; see 'Close an open cluster' in the manual"
       - alert: StrataBuildsDiffer
         expr: max by (job, kind) (strata_finding{kind="builds-differ"}) > 0
         for: 1m

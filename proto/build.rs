@@ -49,6 +49,8 @@ fn main() {
         // Box the error of a key-value pair too, to keep pairs small. A scan response has thousands
         // of them.
         .boxed("kvrpcpb.KvPair.error")
+        .boxed("kvrpcpb.RawScanRequest.strata_whole_range")
+        .boxed("kvrpcpb.ScanRequest.strata_whole_range")
         .compile_fds(descriptors)
         .expect("the messages generate Rust code");
     if has_grpc {

@@ -112,7 +112,7 @@ class Zoned(Strata):
     def words(self, node: int) -> list[str]:
         zone = self.zones[node]
         return ["nsenter", f"--net={self.router.namespaces[zone]}", *super().words(node),
-                "--replicas", "3", "--labels", f"zone={zone}"]
+                "--insecure", "--replicas", "3", "--labels", f"zone={zone}"]
 
     def endpoints(self) -> str:
         """Clients try the nodes of their own zone first."""

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use strata_keys::split_keyspace;
 use strata_proto::PERMISSION_DENIED;
 use strata_proto::keyspacepb::KeyspaceState;
+use strata_proto::kvrpcpb::KeyRange;
 use strata_proto::refusal::{KEYSPACE_DELETED, KEYSPACE_DISABLED};
 use strata_proto::stratapb::grant::Keys;
 use strata_proto::stratapb::{AccessPolicy, Grant, Role};
@@ -125,6 +126,21 @@ impl Permissions {
         let refusal =
             |_| self.denied("may not split regions, which split by themselves as they grow");
         self.check_role(Role::Admin).map_err(refusal)
+    }
+
+    /// Checks the range of a whole scan, which only StrataKV's own client sends with each page. If it
+    /// has no granted key, an empty result would suggest that the data is gone.
+    ///
+    /// # Errors
+    /// The caller may read no key of the range.
+    pub fn admit_whole_scan(&self, is_api_v2: bool, range: &KeyRange) -> Result<(), Denied> {
+        let (keys, start, end) = (self.keys(is_api_v2), &range.start_key, &range.end_key);
+        match keys.scan()? {
+            Some(readable) if readable.clip(start, end, false).next().is_none() => {
+                keys.read([start])
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Returns the caller's grants in an API version, or `None` if the caller may use all keys.

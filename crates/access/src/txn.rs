@@ -33,6 +33,9 @@ impl Permissions {
             Cmd::BatchGet(get) => keys.read(&get.keys),
             Cmd::Scan(scan) => {
                 keys.scan()?;
+                if let Some(range) = &scan.strata_whole_range {
+                    self.admit_whole_scan(is_api_v2, range)?;
+                }
                 keys.check_keyspace(&scan.start_key, &scan.end_key, scan.reverse)
             }
             Cmd::ScanLock(_) => keys.scan().map(drop),

@@ -170,6 +170,7 @@ impl RawClient {
     ) -> Result<()> {
         check_range(&scan.start, &scan.end)?;
         let mut left = scan.limit.unwrap_or(usize::MAX);
+        let whole_range = self.keys.range(&scan.start, &scan.end);
         let (mut start, mut end) = (scan.start, scan.end);
         let (mut rows, mut bytes) = (0, 0);
         let remembered = self.core.row_bytes(scan.keys_only);
@@ -190,6 +191,7 @@ impl RawClient {
                 let request = kvrpcpb::RawScanRequest {
                     key_only: scan.keys_only,
                     strata_need_ttl,
+                    strata_whole_range: Some(Box::new(whole_range.clone())),
                     ..request
                 };
                 match self.page(&route, request, &mut budget).await {

@@ -12,7 +12,7 @@ pub type Flags = BTreeMap<String, String>;
 /// The flags that must be equal on all nodes of a new cluster.
 pub(crate) const BOOTSTRAP: [&str; 4] = ["initial-cluster", "cluster-token", "regions", "replicas"];
 /// The flags that describe the node's machine, rather than its place in a cluster.
-pub(crate) const MACHINE: [&str; 8] = [
+pub(crate) const MACHINE: [&str; 9] = [
     "addr",
     "advertise-addr",
     "data-dir",
@@ -21,6 +21,7 @@ pub(crate) const MACHINE: [&str; 8] = [
     "ca-path",
     "cert-path",
     "key-path",
+    "insecure",
 ];
 
 /// Returns `word` in a form that a shell reads as one word, with control characters replaced.

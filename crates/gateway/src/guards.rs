@@ -44,7 +44,7 @@ pub(crate) fn authority(head: &Parts) -> Option<Authority> {
     head.uri.authority().cloned().or_else(of_header)
 }
 
-fn check_host(settings: &Settings, is_plaintext: bool, head: &Parts) -> Result<()> {
+pub(crate) fn check_host(settings: &Settings, is_plaintext: bool, head: &Parts) -> Result<()> {
     let authority = authority(head);
     let host = authority.as_ref().map(Authority::host);
     if is_plaintext && !host.is_some_and(|host| is_known(&settings.hosts, host)) {

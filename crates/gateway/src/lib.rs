@@ -81,6 +81,12 @@ impl Gateway {
         protected(response)
     }
 
+    /// Returns the refusal of a plaintext request that names an unknown host.
+    pub fn refuse_unknown_host(&self, head: &http::request::Parts) -> Option<http::Response<Body>> {
+        let problem = guards::check_host(&self.settings, true, head).err()?;
+        Some(protected(problem.into_response(&self.budget)))
+    }
+
     async fn execute(
         self: Arc<Self>,
         user: Option<String>,

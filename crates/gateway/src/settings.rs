@@ -5,6 +5,9 @@ use std::sync::Arc;
 use strata_client::Security;
 use strata_client::internal::OwnNode;
 
+/// A lookup by a user's name.
+type OfUser<T> = Arc<dyn Fn(&str) -> T + Send + Sync>;
+
 /// What a gateway needs from its node.
 pub struct Settings {
     /// The node, which the gateway calls in process.
@@ -23,6 +26,8 @@ pub struct Settings {
     pub is_cut_off: Arc<dyn Fn() -> bool + Send + Sync>,
     /// Returns the names of the keyspaces that the user with this name may read.
     pub keyspaces: Arc<dyn Fn(String) -> Vec<String> + Send + Sync>,
+    /// Returns the keyspace of a request that names none: the user's only grant, if that is one.
+    pub default_keyspace: OfUser<Option<String>>,
     /// Becomes true when the node stops.
     pub stopping: tokio::sync::watch::Receiver<bool>,
 }

@@ -29,6 +29,7 @@ fn gateway(memory_bytes: usize) -> Arc<Gateway> {
         is_enabled: Arc::new(|| true),
         is_cut_off: Arc::new(|| false),
         keyspaces: Arc::new(|_| vec!["shop".into()]),
+        default_keyspace: Arc::new(|_| None),
         stopping: tokio::sync::watch::channel(false).1,
     })
 }

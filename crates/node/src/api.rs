@@ -5,8 +5,10 @@ use std::sync::Arc;
 
 use axum::body::Body;
 use axum::http::{HeaderValue, Request, Response, Version, header};
-use strata_access::{Permissions, listed_scopes};
+use strata_access::{Permissions, find_user, keyspace_name, listed_scopes};
 use strata_gateway::{Gateway, OwnNode, Settings};
+use strata_proto::stratapb::grant::Keys;
+use strata_proto::stratapb::{AccessPolicy, Grant};
 use strata_server::config::sizing::Budgets;
 use strata_server::{ApiHook, ApiRefusal, Backend, NodeError, ServerMetrics};
 use tokio::runtime::{Builder, Handle, Runtime};
@@ -14,7 +16,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 pub(crate) struct Api {
-    gateway: Arc<Gateway>,
+    pub(crate) gateway: Arc<Gateway>,
     /// `None` only during `drop`.
     runtime: Option<Runtime>,
     /// Ends the watches and the waiting requests.
@@ -105,7 +107,7 @@ impl Drop for Api {
 
 fn settings(backend: &Backend, node: OwnNode, stopping: watch::Receiver<bool>) -> Settings {
     let (control, cluster) = (backend.control.clone(), backend.control.cluster().clone());
-    let access = cluster.clone();
+    let (access, grants) = (cluster.clone(), cluster.clone());
     let host = node.address.rsplit_once(':').map(|(host, _)| host);
     let hosts = backend.config.http_hosts().chain(host);
     Settings {
@@ -119,7 +121,22 @@ fn settings(backend: &Backend, node: OwnNode, stopping: watch::Receiver<bool>) -
         }),
         is_cut_off: Arc::new(move || control.connectivity().is_some_and(|links| links.is_cut_off)),
         keyspaces: Arc::new(move |user| keyspaces(&Permissions::new(access.access(), &user))),
+        default_keyspace: Arc::new(move |user| only_keyspace(&grants.access(), user)),
         stopping,
+    }
+}
+
+/// Returns the name of a keyspace, if the user may use no other keys.
+fn only_keyspace(policy: &AccessPolicy, user: &str) -> Option<String> {
+    let user = find_user(policy, user).filter(|_| policy.enabled)?;
+    match &user.grants[..] {
+        [
+            Grant {
+                keys: Some(Keys::KeyspaceId(id)),
+                ..
+            },
+        ] => Some(keyspace_name(policy, *id)),
+        _ => None,
     }
 }
 

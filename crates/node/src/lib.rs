@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `open`, `join`, `rebuild`, `superseded` | opening the data directory, joining a cluster, and replacing a damaged store |
 //! | `startup`, `logging`, `systemd` | the process: its supervision while it starts, its log and its readiness |
+//! | `closed`, `host_check` | keeping strangers away from a new cluster, and websites from plaintext pages |
 //! | `api` | the threads on which `strata-gateway` serves `/api` |
 //! | `http` | probes, metrics and the status page |
 //! | `overview` | the threads that drive `strata_diagnosis`, and the figures of the status page |
@@ -21,6 +22,8 @@
 //! lets in-flight calls complete. The store then stops and makes its engines durable.
 
 mod api;
+mod closed;
+mod host_check;
 mod http;
 mod join;
 mod logging;
@@ -62,7 +65,10 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::{JoinHandle, JoinSet, spawn_blocking};
 use tokio::time::timeout_at;
 
+pub use strata_control::membership::FIRST_ADMIN;
+
 use crate::api::Api;
+use crate::closed::InitialNames;
 use crate::http::HttpState;
 use crate::join::GrpcDialer;
 use crate::open::Opened;
@@ -122,6 +128,10 @@ async fn open_and_serve(
         early_checks.spawn(keep_checking(monitor));
     }
     let listener = bind(&options.addr).await?;
+    let is_exposed = listener.local_addr().map_or(true, closed::is_exposed);
+    if is_exposed {
+        closed::check_exposed(&options)?;
+    }
     // The settings, certificates and address are usable, so `systemctl start` may succeed. It must
     // not wait for the next steps, which can need other nodes.
     if let Err(error) = systemd::notify_ready() {
@@ -162,7 +172,7 @@ async fn open_and_serve(
             let record = rebuild::record_addresses(control.clone(), path.clone(), logger.clone());
             node.spawn(record.boxed());
             node.spawn(rebuild::delete_copies(control, path, rebuilt.copies, logger).boxed());
-            node.start_overview(&options, certificates)?;
+            node.start_overview(&options, certificates, is_exposed)?;
             node.serve(&options, listener, shutdown.clone()).await
         }
         Err(NodeError::Damaged(damage)) => {
@@ -253,6 +263,7 @@ impl Node {
             config: config.transport.clone(),
             security,
         };
+        let initial_names = InitialNames::new(cluster.clone(), connector.clone()).await?;
         let network = Network::new(
             &cluster,
             (connector, &options.addr),
@@ -321,6 +332,7 @@ impl Node {
             tasks: Vec::new(),
         };
         node.start_tasks(options);
+        node.spawn(initial_names.complete(node.logger.clone()).boxed());
         Ok(node)
     }
 
@@ -328,11 +340,13 @@ impl Node {
         &mut self,
         options: &NodeOptions,
         certificates: Option<Arc<CertificateMonitor>>,
+        is_exposed: bool,
     ) -> Result<(), NodeError> {
         let sources = Sources {
             slots: self.backend.slots.clone(),
             callers: self.backend.network.callers.clone(),
             certificates,
+            is_exposed,
             control: self.backend.control.clone(),
             store: self.store.handle(),
             snapshots: self.backend.network.snapshots.clone(),
@@ -416,6 +430,8 @@ impl Node {
             tools: port.tools.clone(),
             config: backend.config.clone(),
         });
+        let security = backend.network.connections.connector.security.as_deref();
+        let pages = host_check::guard(pages, api.gateway.clone(), security);
         port.serve(listener, pipes, pages.fallback(http::unknown), api.hook())
     }
 

@@ -200,6 +200,7 @@ fn new_ident(
         ApiV1::Auto => 0,
         ApiV1::Raw => BOOTSTRAPPED_RAW,
     };
+    ident.began_closed = crate::closed::begins_closed(&options.config);
     Ok((ident, spec.layout()))
 }
 

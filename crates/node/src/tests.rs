@@ -182,7 +182,7 @@ impl TestNode {
         let mut node = Node::start(&options, opened, security, metrics, logger)
             .await
             .unwrap();
-        node.start_overview(&options, None).unwrap();
+        node.start_overview(&options, None, false).unwrap();
         let (control, cluster) = (
             node.backend.control.clone(),
             node.backend.control.cluster().clone(),

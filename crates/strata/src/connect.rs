@@ -209,7 +209,8 @@ pub fn repeated_flags(global: &Global) -> String {
         global.endpoints.join(","),
         std::env::var("STRATA_ENDPOINTS"),
     );
-    match endpoints == inherited.as_deref().unwrap_or(DEFAULT_ENDPOINTS) {
+    let is_inherited = endpoints == inherited.as_deref().unwrap_or(DEFAULT_ENDPOINTS);
+    match is_inherited && global.profile.is_none() {
         true => tls_flags(global),
         false => format!(" --endpoints={}{}", quote(&endpoints), tls_flags(global)),
     }

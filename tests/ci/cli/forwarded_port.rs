@@ -34,7 +34,7 @@ enum Expected {
 #[rustfmt::skip]
 const COMMANDS: &[(&str, Expected)] = &[
     ("up", Local), ("node", Local), ("config", Local), ("cert", Local), ("debug", Local),
-    ("completions", Local), ("man", Local), ("version", Local),
+    ("completions", Local), ("man", Local), ("version", Local), ("init", Local),
     ("backup salvage", Local),
 
     ("kv get key", NeedsAddress),

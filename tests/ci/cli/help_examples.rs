@@ -23,7 +23,7 @@ const PREPARATION: &[&str] = &[
 /// An example is excluded if it contains one of these texts.
 const EXCLUDED: &[&[&str]] = &[
     // These use no cluster.
-    &["strata up", "strata node", "strata debug"],
+    &["strata up", "strata init", "strata node", "strata debug"],
     &["strata cert", "strata config", "backup salvage"],
     &["strata completions", "strata man"],
     // These run for a long time.

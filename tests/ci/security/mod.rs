@@ -1,4 +1,5 @@
 //! TLS and access control.
 
 mod access;
+mod closed;
 mod tls;

@@ -40,6 +40,9 @@ pub const RAFT_ENGINE: &str = "STRATA_STORAGE_RAFT_ENGINE";
 /// cache and queue sizes do not depend on the machine.
 const MEMORY_LIMIT: &str = "STRATA_SERVER_MEMORY_LIMIT";
 
+/// The environment variable that lets a new cluster begin without access control.
+const INSECURE: &str = "STRATA_SECURITY_INSECURE";
+
 /// Settings that prevent Raft log compaction in every region.
 pub const WHOLE_LOGS: [(&str, &str); 3] = [
     ("STRATA_RAFT_LOG_GC_COUNT_LIMIT", "1073741824"),
@@ -89,6 +92,11 @@ impl Cluster {
             .tempdir()
             .expect("a temporary directory");
         let mut ports = Vec::new();
+        // Only tests choose hosts beyond loopback, in their own network namespaces.
+        let insecure = options
+            .hosts
+            .is_some()
+            .then(|| (INSECURE.to_owned(), "on".to_owned()));
         let hosts = options.hosts.unwrap_or_else(|| {
             let on_port = |_| {
                 let port = ReservedPort::any().expect("a free port");
@@ -116,6 +124,7 @@ impl Cluster {
             .zip(hosts)
             .map(|(id, host)| {
                 let mut environment = vec![(MEMORY_LIMIT.into(), "1GiB".into())];
+                environment.extend(insecure.clone());
                 environment.extend(options.environment.clone());
                 environment.extend(host.environment);
                 if id == LOG_FILES_NODE {
@@ -208,7 +217,7 @@ impl Cluster {
     }
 
     /// Enables TLS for a node from its next start. `transition` is the value of
-    /// `security.transition`.
+    /// `security.transition`. Access control stays off until the test enables it.
     pub fn secure_node(&mut self, id: u64, transition: &str) {
         let files = self.certificates();
         let settings = [
@@ -216,6 +225,7 @@ impl Cluster {
             ("CERT_PATH", files.certificate.display().to_string()),
             ("KEY_PATH", files.key.display().to_string()),
             ("TRANSITION", transition.to_owned()),
+            ("INSECURE", "on".to_owned()),
         ];
         let environment = &mut self.spec_mut(id).environment;
         environment.retain(|(name, _)| !name.starts_with("STRATA_SECURITY_"));

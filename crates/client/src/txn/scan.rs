@@ -98,9 +98,14 @@ impl Snapshot {
     /// # Errors
     /// [`TxnError::InvalidArgument`] if the end key precedes the start key.
     pub fn pages(&self, scan: Scan) -> TxnResult<Pages<'_>> {
+        let range = self.client.api.range(&scan.start, &scan.end)?;
         Ok(Pages {
             snapshot: self,
-            range: self.client.api.range(&scan.start, &scan.end)?,
+            whole_range: kvrpcpb::KeyRange {
+                start_key: range.start.clone(),
+                end_key: range.end.clone(),
+            },
+            range,
             left: scan.limit.unwrap_or(usize::MAX),
             page_rows: PAGE_ROWS_FIRST,
             locks: Vec::new(),
@@ -113,6 +118,7 @@ impl Snapshot {
 pub struct Pages<'a> {
     snapshot: &'a Snapshot,
     scan: Scan,
+    whole_range: kvrpcpb::KeyRange,
     /// The part of the range that has not been scanned yet.
     range: KeyRange,
     left: usize,
@@ -220,6 +226,7 @@ impl Pages<'_> {
             // Set no size limit when requesting a single row. A store counts both a row's value and
             // its lock towards the limit, so even one row could exceed the limit.
             strata_max_response_bytes: if limit > 1 { PAGE_BYTES_MAX } else { 0 },
+            strata_whole_range: Some(Box::new(self.whole_range.clone())),
             ..Default::default()
         }
     }

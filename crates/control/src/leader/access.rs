@@ -20,6 +20,7 @@ use strata_scheduler::{read_access, replace_access};
 use super::Leader;
 use crate::calls::{Call, CallError, SyncAccess, SystemCall};
 use crate::host::{Host, Observation, within};
+use crate::membership::BOOTSTRAPPING;
 
 /// Timeout for a store to adopt a policy.
 const SYNC_TIME: Duration = Duration::from_secs(3);
@@ -93,7 +94,31 @@ impl Leader {
         deadline: Duration,
     ) -> Result<Arc<AccessPolicy>, CallError> {
         let view = self.read(deadline).await.map_err(CallError::unavailable)?;
-        Ok(self.remember(read_access(&*view)?))
+        let stored = read_access(&*view)?;
+        if stored.version > 0 || !self.context.cluster.access().enabled {
+            return Ok(self.remember(stored));
+        }
+        self.replicate_first_policy(deadline).await
+    }
+
+    /// Gives region 1 the policy that the stores of a closed cluster have derived by themselves, and
+    /// returns region 1's policy. Any change must build on that one, or it would open the cluster.
+    async fn replicate_first_policy(
+        &self,
+        deadline: Duration,
+    ) -> Result<Arc<AccessPolicy>, CallError> {
+        let (host, cluster) = (&*self.context.host, &self.context.cluster);
+        let complete = cluster.wait_until(|cluster| !cluster.has_provisional_policy());
+        (within(host, deadline, complete).await)
+            .ok_or_else(|| CallError::unavailable(BOOTSTRAPPING))?;
+        // The write is refused if a concurrent call was faster, so only the read decides.
+        let command = replace_access((*cluster.access()).clone());
+        let _ = self.execute(command, deadline).await;
+        let view = self.read(deadline).await.map_err(CallError::unavailable)?;
+        match read_access(&*view)? {
+            stored if stored.version > 0 => Ok(self.remember(stored)),
+            _ => Err(CallError::unavailable(BOOTSTRAPPING)),
+        }
     }
 
     /// Replicates the next version, and sends it to all stores. The caller holds `changing_access`.

@@ -42,8 +42,11 @@ impl Leader {
     ) -> Result<HttpApiResponse, CallError> {
         let known = self.read_switch(deadline).await?;
         let Some(enabled) = enable else {
+            // Until the switch is first set, it is as the cluster began.
+            let initial = self.context.cluster.decisions().http_api;
+            let current = initial.filter(|_| known.version == 0).unwrap_or(known);
             return Ok(HttpApiResponse {
-                enabled: known.enabled,
+                enabled: current.enabled,
                 unconfirmed: Vec::new(),
             });
         };

@@ -63,7 +63,7 @@ impl Decisions {
         self.access.lock().clone()
     }
 
-    fn set_access(&self, access: Arc<AccessPolicy>) {
+    pub(super) fn set_access(&self, access: Arc<AccessPolicy>) {
         let version = access.version;
         *self.access.lock() = access;
         self.access_version.store(version, Ordering::Release);

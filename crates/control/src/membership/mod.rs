@@ -14,6 +14,7 @@
 //! | `verdict` | who belongs: one table of all cases |
 //! | `clones` | how a second process of a running store stays out |
 //! | `admission` | why a store that has lost its data never votes |
+//! | `first_policy` | who may call a new cluster, before region 1 has an access policy |
 //! | `floor` | when the data directory of an older release is upgraded |
 //! | `witness` | why an older copy of a data directory never votes |
 //! | `refusal`, `strangers` | who is wrong in a refusal, and which refused copies users see |
@@ -31,6 +32,7 @@ mod client_id;
 mod clones;
 mod decisions;
 mod discovery;
+mod first_policy;
 mod floor;
 mod handshake;
 mod inquiry;
@@ -60,6 +62,7 @@ use witness::Witness;
 
 pub(crate) use client_id::BOOTSTRAPPING;
 pub use clones::{boot_of, check_not_running};
+pub use first_policy::FIRST_ADMIN;
 pub use handshake::HandshakeError;
 pub use join::{Dialer, Joined, Joiner};
 pub use records::{BOOTSTRAPPED_RAW, Records, mark_new_cluster, read_decisions, write_decisions};
@@ -133,6 +136,9 @@ impl Cluster {
         let mut decisions = read_decisions(records.view(), process.level())?;
         if decisions.v1() == Version1Use::Undecided && ident.api_v1 == BOOTSTRAPPED_RAW {
             decisions.set_v1(Version1Use::Raw);
+        }
+        if ident.began_closed {
+            first_policy::begin(&mut decisions);
         }
         process.store.id = ident.store_id;
         let cluster = Cluster {

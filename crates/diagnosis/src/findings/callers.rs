@@ -14,7 +14,8 @@ pub(crate) fn connections_short(store_id: u64, shortage: &str) -> Finding {
 }
 
 /// Adds the findings for nodes that are running out of connections, for refused processes of a
-/// copied cluster, and for certificates with several common names, whose user is ambiguous.
+/// copied cluster, for certificates with several common names, whose user is ambiguous, and for a
+/// cluster that is open to strangers.
 pub(super) fn add(nodes: &[NodeView], found: &mut Vec<Finding>) {
     let (mut subjects, mut strangers) = (BTreeSet::new(), BTreeSet::new());
     for node in nodes {
@@ -37,6 +38,12 @@ pub(super) fn add(nodes: &[NodeView], found: &mut Vec<Finding>) {
             None,
             cause.replace(char::is_control, " "),
         ));
+    }
+    let is_open = |node: &&NodeView| node.summary.as_ref().is_some_and(|it| it.is_open);
+    if let Some(node) = nodes.iter().find(is_open) {
+        let id = node.store_id;
+        let cause = format!("access control is off, and node {id} listens beyond loopback");
+        found.push(finding(Kind::ClusterOpen, None, cause));
     }
     if !subjects.is_empty() {
         let subjects = Vec::from_iter(subjects).join(", ");

@@ -217,6 +217,10 @@ kinds! {
     HotRange "hot-range" Manual
         "requests may be slower because one node handles most of the load"
         "spread the load: give sequential keys a varying prefix, and cache frequently read keys in the client";
+    /// A node listens beyond loopback, and access control is disabled.
+    ClusterOpen "cluster-open" Manual
+        "anyone who can connect has full access"
+        "enable TLS and access control; see 'Close an open cluster' in the manual";
     /// Nodes run different builds.
     BuildsDiffer "builds-differ" Manual
         "none; this is expected during an upgrade"
@@ -310,6 +314,7 @@ impl Kind {
             Kind::BackupBehind
             | Kind::QuotaExceeded
             | Kind::CopyRefused
+            | Kind::ClusterOpen
             | Kind::LockOld
             | Kind::ApiUndecided => 0,
             // While the certificate and key files are being replaced, they briefly do not match.

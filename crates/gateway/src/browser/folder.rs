@@ -115,6 +115,7 @@ async fn read_list(call: &Call<'_>, place: &Place, is_raw: bool) -> Result<List>
             reverse,
             ..Scan::range(&start, &end)
         };
+        let is_continued = has_more || reverse || !place.start.0.is_empty();
         let (mut scanned, mut is_full) = (0, false);
         let visit = &mut |key: bytes::Bytes, _, _| {
             scanned += 1;
@@ -143,6 +144,11 @@ async fn read_list(call: &Call<'_>, place: &Place, is_raw: bool) -> Result<List>
             // The cluster's API v1 mode allows only raw keys. Treat that as an empty list of
             // transactional keys instead of an error, so that the page can still show the raw ones.
             Err(problem) if problem.code == Code::ApiV1Raw => break,
+            // The list has skipped a folder, and no grant lies beyond it.
+            Err(problem) if problem.code == Code::Denied && is_continued => {
+                has_more = false;
+                break;
+            }
             result => result?,
         }
         has_more = is_full || scanned > ENTRIES_MAX && is_before(&start, &end);

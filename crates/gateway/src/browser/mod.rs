@@ -42,7 +42,15 @@ pub(crate) const STYLE_URL: &str = "api/browse.css";
 const PAGE_TIME: Duration = Duration::from_secs(30);
 
 pub(crate) async fn page(gateway: &Arc<Gateway>, user: Option<String>, head: Parts) -> Response {
-    let parsed = axum::extract::Query::<Place>::try_from_uri(&head.uri);
+    let mut parsed = axum::extract::Query::<Place>::try_from_uri(&head.uri);
+    if let Ok(place) = &mut parsed
+        && place.keyspace.is_empty()
+        && let Some(name) = user
+            .as_deref()
+            .and_then(&*gateway.settings.default_keyspace)
+    {
+        place.keyspace = name;
+    }
     let mut keyspaces = Vec::new();
     let content = match (
         guards::check_page(&gateway.settings, user.is_none(), &head),

@@ -111,7 +111,14 @@ pub(crate) async fn serve(
     let path = head.uri.path().strip_prefix("/api/").unwrap_or_default();
     let (route, key) = path.split_at(path.find('/').map_or(path.len(), |index| index + 1));
     let (parameters, handler) = find(route, &head.method)?;
-    let query = Query::parse(head.uri.query().unwrap_or_default(), parameters)?;
+    let mut query = Query::parse(head.uri.query().unwrap_or_default(), parameters)?;
+    if query.bytes("keyspace").is_none()
+        && let Some(name) = user
+            .as_deref()
+            .and_then(&*gateway.settings.default_keyspace)
+    {
+        query.set("keyspace", name);
+    }
     let key = match query.bytes("key") {
         Some(_) if !key.is_empty() => {
             return Err(query::invalid("key", "in either the path or the query"));

@@ -97,6 +97,8 @@ pub(crate) struct Sources {
     pub(crate) callers: Arc<Callers>,
     /// The certificate monitor, or `None` without TLS.
     pub(crate) certificates: Option<Arc<CertificateMonitor>>,
+    /// Whether the node listens beyond loopback.
+    pub(crate) is_exposed: bool,
     pub(crate) load: Arc<Load>,
     pub(crate) txn: Arc<TxnService>,
     /// The binary's version and commit.

@@ -109,6 +109,7 @@ impl SummaryBuilder {
             has_refused_v1: self.sources.txn.has_refused_v1(),
             oversized: transactions::oversized(&self.sources),
             actions: self.sources.callers.actions.list(),
+            is_open: self.sources.is_exposed && !control.cluster().access().enabled,
             ambiguous_names: self.sources.callers.ambiguous_names(),
             ..basic
         }

@@ -274,8 +274,8 @@ settings! {
         max_connection_streams: u64 = "server.max-connection-streams", "2048", "16" ..= "65536";
         /// Time allowed at shutdown to transfer leadership and complete in-flight requests.
         shutdown_time: Duration = "server.shutdown-time", "3s", "0ms" ..= "1m";
-        /// Host names under which the HTTP API is served without TLS, separated by commas. IP
-        /// addresses, localhost and the advertised host are always allowed.
+        /// Host names under which pages and the HTTP API are served without TLS, separated by commas.
+        /// IP addresses, localhost and the advertised host are always allowed.
         http_hosts: String = "server.http-hosts", "", "" ..= "\u{10ffff}";
     }
     /// Connections between stores.
@@ -308,6 +308,8 @@ settings! {
         /// Set to `on` while enabling TLS node by node: the node also accepts plaintext
         /// connections, and connects to nodes that do not use TLS yet.
         transition: Switch = "security.transition", "off", "off" ..= "on";
+        /// Set to `on` to create a cluster without access control. Used only at bootstrap.
+        insecure: Switch = "security.insecure", "off", "off" ..= "on";
     }
     /// Transfer of region snapshots between stores.
     snapshot SnapshotConfig {
@@ -396,6 +398,20 @@ settings! {
         open_files_max: u64 = "storage.open-files-max", "1024", "64" ..= "1048576";
         /// Maximum number of concurrent flushes and compactions in the data engine.
         background_threads: u64 = "storage.background-threads", "2", "1" ..= "64";
+    }
+    /// Defaults for the flags of `strata node` with the same names, as `strata init` writes them. In
+    /// a file that sets node.addr, relative paths start at the file's directory.
+    node NodeConfig {
+        /// The store's ID, or 0 for none. Ignored with --join.
+        id: u64 = "node.id", "0", "0" ..= "999999";
+        /// Address to listen on.
+        addr: String = "node.addr", "", "" ..= "\u{10ffff}";
+        /// Address advertised to clients and other nodes. Ignored with --addr.
+        advertise_addr: String = "node.advertise-addr", "", "" ..= "\u{10ffff}";
+        /// Data directory.
+        data_dir: String = "node.data-dir", "", "" ..= "\u{10ffff}";
+        /// Nodes that bootstrap the cluster: 1=HOST:PORT,2=HOST:PORT. Ignored with --join.
+        initial_cluster: String = "node.initial-cluster", "", "" ..= "\u{10ffff}";
     }
     /// Which clients the cluster serves.
     api ApiConfig {

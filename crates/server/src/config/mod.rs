@@ -26,6 +26,7 @@ pub use keys::{
     ApiConfig, Config, KEYS, Key, LogConfig, RaftConfig, SECTIONS, SchedulerConfig, SecurityConfig,
     ServerConfig, SetError, SnapshotConfig, StorageConfig, StoreConfig, TransportConfig,
 };
+pub use options::check_address;
 pub use value::{ApiV1, LogFormat, LogLevel, RaftEngine, ReadMode, Setting, Size, Switch};
 
 /// Prefix of the environment variables that override settings.
@@ -33,7 +34,13 @@ pub const ENVIRONMENT_PREFIX: &str = "STRATA_";
 
 /// Environment variables that have the settings' prefix, but belong to the CLI or the build
 /// scripts.
-const OTHER_VARIABLES: &[&str] = &["STRATA_ENDPOINTS", "STRATA_BIN", "STRATA_CACHE"];
+const OTHER_VARIABLES: &[&str] = &[
+    "STRATA_ENDPOINTS",
+    "STRATA_KEYSPACE",
+    "STRATA_PROFILE",
+    "STRATA_BIN",
+    "STRATA_CACHE",
+];
 
 /// Maximum number of bytes that one Raft entry may write or return, summed over its commands.
 const REWRITES_MAX_BYTES: u64 = 1 << 30;
@@ -125,6 +132,9 @@ impl Config {
                 reason: error.to_string(),
             })?;
             config.read_file(&name, &text)?;
+            if !config.node.addr.is_empty() {
+                config.resolve_paths(path.parent().unwrap_or(path));
+            }
         }
         let own = config.security.cert_path.clone();
         let mut warnings = config.read_environment(environment)?;
@@ -134,6 +144,20 @@ impl Config {
         }
         config.check()?;
         Ok((config, warnings))
+    }
+
+    /// Lets relative paths start at `dir`, so that a directory of `strata init` works wherever it is
+    /// copied.
+    fn resolve_paths(&mut self, dir: &Path) {
+        let paths = [
+            &mut self.node.data_dir,
+            &mut self.security.ca_path,
+            &mut self.security.cert_path,
+            &mut self.security.key_path,
+        ];
+        for path in paths.into_iter().filter(|path| !path.is_empty()) {
+            *path = dir.join(&path).display().to_string();
+        }
     }
 
     /// Derives the settings that depend on this machine's memory and CPUs, as a starting node does.

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use strata_diagnosis::flags::Flags;
 use strata_proto::metapb::StoreLabel;
 
-use crate::config::Config;
+use crate::config::{Config, Switch};
 
 /// Minimum number of user regions. Bootstrap always splits the key space at a few fixed keys, and
 /// those splits alone create this many regions.
@@ -113,6 +113,10 @@ impl NodeOptions {
             .iter()
             .map(|label| format!("{}={}", label.key, label.value));
         let security = &self.config.security;
+        let insecure = match security.insecure {
+            Switch::On => "true",
+            Switch::Off => "",
+        };
         let all = [
             (
                 "id",
@@ -145,6 +149,7 @@ impl NodeOptions {
             ("ca-path", path(security.ca_path.as_ref())),
             ("cert-path", path(security.cert_path.as_ref())),
             ("key-path", path(security.key_path.as_ref())),
+            ("insecure", insecure.to_owned()),
         ];
         let given = all.into_iter().filter(|(_, value)| !value.is_empty());
         given
@@ -234,7 +239,10 @@ impl NodeOptions {
 }
 
 /// Checks that `address` is `HOST:PORT` with a nonzero port.
-pub(crate) fn check_address(what: &str, address: &str) -> Result<(), NodeError> {
+///
+/// # Errors
+/// [`NodeError::Usage`], whose message begins with `what`.
+pub fn check_address(what: &str, address: &str) -> Result<(), NodeError> {
     if let Some((host, port)) = address.rsplit_once(':')
         && host.contains(':')
         && !(host.starts_with('[') && host.ends_with(']'))

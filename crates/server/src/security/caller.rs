@@ -220,7 +220,10 @@ impl Caller {
     /// Returns what the caller may do under the store's current policy.
     pub(crate) fn permissions(&self) -> Arc<Permissions> {
         let (cluster, mut known) = (&self.callers.cluster, self.permissions.lock());
-        known.take_if(|known| known.version() < cluster.access_version());
+        // A provisional policy changes without a new version.
+        known.take_if(|known| {
+            known.version() < cluster.access_version() || cluster.has_provisional_policy()
+        });
         let look_up = || {
             let policy = cluster.access();
             let name = user_name(&policy, &self.name, self.common_names());

@@ -94,6 +94,10 @@ impl TikvService {
         permissions.check_role(Role::Client).map_err(deny)?;
         convert::check_cluster(call.context(), self.cluster.client_cluster_id())?;
         let header = convert::header(call.context(), self.store.now() + time);
+        if let Some(range) = call.whole_range() {
+            let admitted = permissions.admit_whole_scan(convert::is_api_v2(call.context()), range);
+            admitted.map_err(deny)?;
+        }
         let Some(mut body) = call.into_request_body(self.max_key_bytes)? else {
             return Ok(None);
         };

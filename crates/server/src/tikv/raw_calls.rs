@@ -40,6 +40,11 @@ pub(crate) trait RawCall: Send + 'static {
         }
     }
 
+    /// If the call is one page of a scan, returns the range of the whole scan, if the client has sent it.
+    fn whole_range(&self) -> Option<&KeyRange> {
+        None
+    }
+
     /// Builds a response that carries an error.
     fn error_response(refusal: Refusal) -> Self::Response;
 }
@@ -174,6 +179,10 @@ impl RawCall for RawBatchGetRequest {
 
 impl RawCall for RawScanRequest {
     common!("raw_scan", RawScanResponse, kvs);
+
+    fn whole_range(&self) -> Option<&KeyRange> {
+        self.strata_whole_range.as_deref()
+    }
 
     fn into_request_body(self, _: usize) -> Result<Option<RequestBody>, Refusal> {
         let space = convert::space(self.context.as_ref(), &self.cf).map_err(|refusal| {

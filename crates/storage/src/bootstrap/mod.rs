@@ -177,6 +177,7 @@ impl ClusterSpec {
             cluster_token_hash: token_hash(&self.token),
             api_v1: 0,
             rename_mask: 0,
+            began_closed: false,
         }
     }
 

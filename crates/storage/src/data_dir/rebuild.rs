@@ -163,6 +163,13 @@ pub fn has_store(path: &Path) -> bool {
     path.join(IDENT_FILE).exists()
 }
 
+/// Returns whether the directory has no trace of a store, not even of a damaged or replaced one.
+#[must_use]
+pub fn is_unused(path: &Path) -> bool {
+    let mut names = STORE_ENTRIES.into_iter().chain([REBUILD_FILE]);
+    !names.any(|name| path.join(name).exists())
+}
+
 /// Returns the directory that holds the files of a store that was set aside.
 #[must_use]
 pub fn damaged_copy(path: &Path, store_id: u64) -> PathBuf {

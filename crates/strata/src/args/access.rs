@@ -9,7 +9,7 @@ fn user_name(word: &str) -> Result<String, String> {
     check_user_name(word).map(|()| word.to_owned())
 }
 
-pub(super) fn keyspace_name(word: &str) -> Result<String, String> {
+pub fn keyspace_name(word: &str) -> Result<String, String> {
     check_keyspace_name(word).map(|()| word.to_owned())
 }
 
@@ -28,7 +28,7 @@ fn role() -> impl TypedValueParser<Value = Role> {
   strata user list
 
 A user is the common name of a client certificate, or its first URI or DNS name if it has none.
-Roles and grants are enforced after `strata auth enable`.")]
+A cluster that began without TLS enforces roles and grants only after `strata auth enable`.")]
 pub enum UserCommand {
     /// Add a user.
     ///

@@ -22,7 +22,7 @@ mod usage;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use std::path::PathBuf;
 
-pub use access::{AuthCommand, GrantArgs, KeyspaceCommand, UserCommand};
+pub use access::{AuthCommand, GrantArgs, KeyspaceCommand, UserCommand, keyspace_name};
 pub use backup::{BackupCommand, FollowArgs, RestoreArgs, S3Args, ScopeArgs, UndoArgs, backup_id};
 pub use bench::{BenchCommand, LoadArgs};
 pub use bulk::{CsvColumns, Dialect, ExportArgs, ImportArgs, Rows};
@@ -33,7 +33,7 @@ pub use config::ConfigCommand;
 pub use debug::{DebugArgs, DebugCommand, Family, KeysArgs, RaftEngine, RecordsCommand};
 pub use kv::{KvArgs, KvCommand};
 pub use lock::{GuardArgs, LockArgs, Spared};
-pub use node::NodeArgs;
+pub use node::{InitArgs, NodeArgs, member};
 pub use range::{DeleteArgs, DeleteRangeArgs, GetArgs, ListArgs, Listing, Prefix, ScanArgs};
 pub use region::RegionCommand;
 pub use time::Moment;
@@ -72,17 +72,27 @@ pub struct Cli {
 /// Options that every command accepts, before or after its name.
 #[derive(Debug, Clone, Args)]
 pub struct Global {
-    /// Node addresses, tried in order; the default matches `strata up`.
+    /// Node addresses, tried in order (default: those of --profile, or else of `strata up`,
+    /// 127.0.0.1:2379 to 2381).
     #[arg(
         long,
         global = true,
         help_heading = GLOBAL_OPTIONS,
         env = "STRATA_ENDPOINTS",
-        default_value = DEFAULT_ENDPOINTS,
         value_delimiter = ',',
         value_name = "HOST:PORT,..."
     )]
     pub endpoints: Vec<String>,
+    /// Directory with the endpoints and certificates to use by default, such as `admin` from
+    /// `strata init`.
+    #[arg(
+        long,
+        global = true,
+        help_heading = GLOBAL_OPTIONS,
+        env = "STRATA_PROFILE",
+        value_name = "DIR"
+    )]
+    pub profile: Option<std::ffi::OsString>,
     // A printed command has the connection flags, and a script that runs it adds its own. These three may
     // therefore be repeated, as `--endpoints` may.
     /// CA certificates for TLS (PEM); also used by `node` and `up`.
@@ -152,6 +162,8 @@ pub enum Format {
 pub enum Command {
     /// Start a local cluster in the foreground, one process per node.
     Up(UpArgs),
+    /// Prepare a cluster with TLS and access control: a directory for each node and its administrator.
+    Init(InitArgs),
     /// Run a storage node.
     Node(NodeArgs),
     /// Read and write raw keys.
@@ -398,7 +410,8 @@ mod tests {
     #[test]
     fn endpoints_default_to_the_local_cluster() {
         let parse = |words: &[&str]| Cli::try_parse_from(words).unwrap();
-        let cli = parse(&["strata", "status"]);
+        let mut cli = parse(&["strata", "status"]);
+        crate::environment::complete(&mut cli).unwrap();
         if std::env::var_os("STRATA_ENDPOINTS").is_none() {
             let ports = [2379, 2380, 2381].map(|port| format!("127.0.0.1:{port}"));
             assert_eq!(cli.global.endpoints, ports);

@@ -1,4 +1,4 @@
-//! Arguments of `strata node`.
+//! Arguments of `strata node` and `strata init`.
 
 use super::{REGIONS_RANGE, replicas};
 use clap::Args;
@@ -15,7 +15,8 @@ fn label(word: &str) -> Result<StoreLabel, String> {
     })
 }
 
-fn member(word: &str) -> Result<(u64, String), String> {
+/// Parses an entry of `--initial-cluster`.
+pub fn member(word: &str) -> Result<(u64, String), String> {
     let (id, address) = word.split_once('=').ok_or("expected ID=HOST:PORT")?;
     match id.trim().parse::<u64>() {
         Ok(id) if id > 0 => Ok((id, address.trim().to_string())),
@@ -35,23 +36,24 @@ fn voucher(word: &str) -> Result<String, &'static str> {
 
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
+  strata node --config node1/strata.toml      with a directory from `strata init`
   strata node --id 1 --addr 127.0.0.1:2379 --data-dir /data/1 \\
       --initial-cluster 1=127.0.0.1:2379,2=127.0.0.1:2380,3=127.0.0.1:2381
   strata node --id 1 --addr 0.0.0.0:2379 --advertise-addr node1.example:2379 --data-dir /data/1 \\
-      --initial-cluster 1=node1.example:2379 --config strata.toml
+      --initial-cluster 1=node1.example:2379 --insecure
   strata node --join 127.0.0.1:2379,127.0.0.1:2380 --addr 127.0.0.1:2382 --data-dir /data/4")]
 pub struct NodeArgs {
     /// Store ID, unique within the cluster. With --join, the cluster assigns one by default.
-    #[arg(long, required_unless_present = "join", value_parser = clap::value_parser!(u64).range(1..))]
+    #[arg(long, required_unless_present_any = ["join", "config"], value_parser = clap::value_parser!(u64).range(1..))]
     pub id: Option<u64>,
     /// Address to listen on for both gRPC and HTTP.
-    #[arg(long, value_name = "HOST:PORT")]
-    pub addr: String,
+    #[arg(long, value_name = "HOST:PORT", required_unless_present = "config")]
+    pub addr: Option<String>,
     /// Data directory.
-    #[arg(long)]
-    pub data_dir: PathBuf,
+    #[arg(long, required_unless_present = "config")]
+    pub data_dir: Option<PathBuf>,
     /// Nodes that bootstrap the cluster, including this one.
-    #[arg(long, value_name = "1=HOST:PORT,...", value_delimiter = ',', required_unless_present = "join", value_parser = member)]
+    #[arg(long, value_name = "1=HOST:PORT,...", value_delimiter = ',', required_unless_present_any = ["join", "config"], value_parser = member)]
     pub initial_cluster: Vec<(u64, String)>,
     /// Addresses of nodes in the running cluster that this node joins. Restart the node with the
     /// same command.
@@ -88,4 +90,30 @@ pub struct NodeArgs {
     /// TOML configuration file; STRATA_SECTION_KEY environment variables override it.
     #[arg(long)]
     pub config: Option<PathBuf>,
+    /// Create the cluster without access control, and even without TLS beyond loopback. Anyone who
+    /// can connect then has full access.
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", hide_possible_values = true, value_name = "BOOL")]
+    pub insecure: Option<bool>,
+}
+
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  strata init cluster --nodes node1.example:2379,node2.example:2379,node3.example:2379
+
+DIR gets a directory for each node, `admin` for the administrator, and `ca` for `strata cert --dir`.
+The cluster uses TLS, enforces grants and serves the HTTP API.")]
+pub struct InitArgs {
+    /// Directory to create.
+    pub dir: PathBuf,
+    /// The addresses at which clients and other nodes reach each node.
+    #[arg(
+        long,
+        required = true,
+        value_name = "HOST:PORT,...",
+        value_delimiter = ','
+    )]
+    pub nodes: Vec<String>,
+    /// Further names or IP addresses for the certificates of all nodes, such as a load balancer's.
+    #[arg(long, value_delimiter = ',')]
+    pub host: Vec<String>,
 }

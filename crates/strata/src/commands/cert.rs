@@ -7,17 +7,19 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
 use serde_json::json;
-use strata_net::authority::{Authority, Signed};
+use strata_net::authority::{Authority, Signed, Validity};
 
 use crate::args::{CertArgs, CertCommand, Global};
 use crate::exit::{Context, Outcome};
 use crate::output;
 use crate::output_file::{Access, OutputFile, sync_directory_of};
 
+/// The common name of a new CA.
+pub const CA_NAME: &str = "StrataKV CA";
 /// The name of the CA's files.
 pub const CA: &str = "ca";
-const CA_DAYS: u32 = 3650;
-const ISSUED_DAYS: u32 = 365;
+pub const CA_DAYS: u32 = 3650;
+pub const ISSUED_DAYS: u32 = 365;
 const DAY: Duration = Duration::from_secs(24 * 3600);
 /// A certificate is valid from this long ago, so that a machine with a slow clock accepts it.
 const CLOCK_SKEW: Duration = Duration::from_secs(3600);
@@ -32,12 +34,12 @@ pub fn run(global: &Global, args: &CertArgs) -> Outcome {
         }
     };
     let (dir, now) = (&args.dir, UNIX_EPOCH.elapsed().unwrap_or_default());
-    let mut validity = now.saturating_sub(CLOCK_SKEW)..now + DAY * args.days.unwrap_or(days);
+    let mut validity = lasting(args.days.unwrap_or(days));
     let [certificate, key] = paths(dir, name);
     let is_renewal = matches!(args.command, CertCommand::Renew { .. });
     let mut write = || -> Result<(), Box<dyn std::error::Error>> {
         if name == CA {
-            let authority = Authority::create("StrataKV CA", &validity)?;
+            let authority = Authority::create(CA_NAME, &validity)?;
             return Ok(save(dir, CA, &authority.own())?);
         }
         let authority = open(dir, now)?;
@@ -70,6 +72,12 @@ pub fn run(global: &Global, args: &CertArgs) -> Outcome {
         let key = key.map_or(String::new(), |key| format!(" and {key}"));
         format!("wrote {shown}{key}, valid until {}", expiry.strftime("%F"))
     })
+}
+
+/// Returns the validity of a certificate that is issued now.
+pub fn lasting(days: u32) -> Validity {
+    let now = UNIX_EPOCH.elapsed().unwrap_or_default();
+    now.saturating_sub(CLOCK_SKEW)..now + DAY * days
 }
 
 fn paths(dir: &Path, name: &str) -> [PathBuf; 2] {

@@ -7,6 +7,7 @@ mod cert;
 mod check;
 mod config;
 mod debug;
+mod init;
 pub(crate) mod kv;
 mod lock;
 mod manual;
@@ -25,14 +26,15 @@ use crate::exit::{Context, Outcome};
 use crate::{build_info, environment, job, processor};
 
 /// Runs the command that `cli` names.
-pub fn run(cli: Cli) -> Outcome {
-    let mut global = cli.global;
+pub fn run(mut cli: Cli) -> Outcome {
     // The guard only passes its environment on.
     if !matches!(cli.command, Command::LockGuard(_)) {
-        environment::tidy_endpoints(&mut global)?;
+        environment::complete(&mut cli)?;
     }
+    let global = cli.global;
     match cli.command {
         Command::Up(args) => up::run(&global, args),
+        Command::Init(args) => init::run(&global, &args),
         Command::Node(args) => processor::check().and_then(|()| node::run(&global, args)),
         Command::Kv(args) => block_on(kv::run(&global, args)),
         Command::Txn(args) => block_on(txn::run(&global, args)),

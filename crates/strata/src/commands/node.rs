@@ -1,12 +1,13 @@
 //! `strata node`: runs one storage node in the foreground until SIGTERM or Ctrl-C.
 
-use crate::args::{Global, NodeArgs};
+use crate::args::{Global, NodeArgs, member};
 use crate::exit::{Context, Failure, Outcome};
 use crate::signals::{Hangup, Stop};
 use std::collections::BTreeMap;
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::Command;
+use strata_server::config::Switch;
 use strata_server::{NodeError, NodeOptions, network_threads};
 
 /// Runs the node.
@@ -59,7 +60,30 @@ fn failure(error: NodeError) -> Failure {
     }
 }
 
-fn options(global: &Global, args: NodeArgs) -> Result<NodeOptions, Failure> {
+/// Combines the flags with the section `node` of the settings, which they override.
+fn options(global: &Global, mut args: NodeArgs) -> Result<NodeOptions, Failure> {
+    let (mut config, config_warnings) = super::config::load(global, args.config.as_deref())?;
+    if let Some(insecure) = args.insecure {
+        config.security.insecure = if insecure { Switch::On } else { Switch::Off };
+    }
+    let file = &config.node;
+    let given = |text: &String| Some(text.clone()).filter(|text| !text.is_empty());
+    let missing = |name: &str| {
+        Failure::CommandLine(format!("specify --{name}, or set node.{name} in --config"))
+    };
+    // With another address, the file may be another node's.
+    let advertise_addr = given(&file.advertise_addr).filter(|_| args.addr.is_none());
+    let addr = args.addr.or(given(&file.addr));
+    let data_dir = args.data_dir.or(given(&file.data_dir).map(PathBuf::from));
+    if args.join.is_empty() {
+        let id = args.id.or(Some(file.id).filter(|id| *id > 0));
+        args.id = Some(id.ok_or_else(|| missing("id"))?);
+    }
+    if args.join.is_empty() && args.initial_cluster.is_empty() {
+        let members = given(&file.initial_cluster).ok_or_else(|| missing("initial-cluster"))?;
+        args.initial_cluster = (members.split(',').map(member).collect::<Result<_, _>>())
+            .map_err(|reason| Failure::CommandLine(format!("node.initial-cluster: {reason}")))?;
+    }
     let mut initial_cluster = BTreeMap::new();
     for (id, address) in args.initial_cluster {
         if initial_cluster.insert(id, address).is_some() {
@@ -69,16 +93,15 @@ fn options(global: &Global, args: NodeArgs) -> Result<NodeOptions, Failure> {
         }
     }
     let count = |value: Option<u64>| value.map(|value| u32::try_from(value).unwrap_or(u32::MAX));
-    let (config, config_warnings) = crate::commands::config::load(global, args.config.as_deref())?;
     Ok(NodeOptions {
         id: args.id.unwrap_or(0),
         join: args.join,
         peers: args.peers,
         vouch: args.vouch,
         labels: args.labels,
-        addr: args.addr,
-        advertise_addr: args.advertise_addr,
-        data_dir: args.data_dir,
+        addr: addr.ok_or_else(|| missing("addr"))?,
+        advertise_addr: args.advertise_addr.or(advertise_addr),
+        data_dir: data_dir.ok_or_else(|| missing("data-dir"))?,
         initial_cluster,
         cluster_token: args.cluster_token,
         regions: count(args.regions),

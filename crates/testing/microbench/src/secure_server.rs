@@ -47,6 +47,7 @@ pub fn prepare(dir: &Path, call: Call, users: u64) -> anyhow::Result<Box<dyn Hot
     config.security.ca_path = node_files.ca.display().to_string();
     config.security.cert_path = node_files.certificate.display().to_string();
     config.security.key_path = node_files.key.display().to_string();
+    config.security.insecure = strata_server::config::Switch::On;
     let node = Node::start(dir, config)?;
     let client_runtime = Builder::new_current_thread().enable_all().build()?;
     let address = node.address.as_str();

@@ -227,6 +227,12 @@ fn strata_up_with_tls_prints_the_flags_that_clients_need() {
         });
         let mut args = vec!["--endpoints", &endpoints, "kv", "get", "k"];
         args.extend(flags.iter().map(String::as_str));
+        let refused = strata(&args, b"").expect(3);
+        assert!(refused.stderr.contains("does not exist"), "{refused:?}");
+        for change in [format!("add {user}"), format!("grant {user} --prefix k")] {
+            let line = format!("{said} --endpoints {endpoints} user {change}");
+            strata(&Vec::from_iter(line.split(' ')), b"").expect(0);
+        }
         assert_eq!(strata(&args, b"").expect(0).stdout, "1\n");
         up.stop();
     }

@@ -1,6 +1,6 @@
 //! The certificates of a local cluster. They are created once, in the `tls` subdirectory.
 //!
-//! The CA signs one certificate for clients and one for the nodes. The nodes can share a
+//! The CA signs one certificate for the administrator and one for the nodes. The nodes can share a
 //! certificate because they all listen only on this machine. The CA is kept, so that `strata cert`
 //! can issue more.
 
@@ -10,6 +10,7 @@ use crate::output;
 use std::path::{Path, PathBuf};
 use strata_client::CertificateFiles;
 use strata_net::authority::Authority;
+use strata_node::FIRST_ADMIN;
 
 /// Host names in the certificates.
 const HOSTS: [&str; 2] = ["127.0.0.1", "localhost"];
@@ -49,7 +50,7 @@ pub fn in_dir(root: &Path) -> Result<Option<Certificates>, Failure> {
     // Versions before 0.5.0 kept no key.
     if dir.join("ca.key").exists() {
         output::note(&format!(
-            "for another user's certificate: strata cert user NAME --dir {}",
+            "for another user: strata user add NAME, and strata cert user NAME --dir {}",
             dir.display()
         ));
     }
@@ -68,8 +69,8 @@ fn create(root: &Path, dir: &Path) -> std::io::Result<()> {
         std::fs::remove_dir_all(&temporary)?;
     }
     cert::save(&temporary, cert::CA, &authority.own())?;
-    for side in ["node", "client"] {
-        let signed = authority.sign(side, &HOSTS, LAST_YEAR);
+    for (side, user) in [("node", "node"), ("client", FIRST_ADMIN)] {
+        let signed = authority.sign(user, &HOSTS, LAST_YEAR);
         let signed = signed.map_err(std::io::Error::other)?;
         signed.write(&authority, &temporary.join(side))?;
     }
