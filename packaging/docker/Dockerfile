@@ -36,11 +36,11 @@ FROM debian:bookworm-slim
 RUN apt-get update \
     && apt-get install -y --no-install-recommends ca-certificates curl \
     && rm -rf /var/lib/apt/lists/*
-# A new volume inherits the owner and mode of this directory.
+# A new volume inherits the owner and mode of its directory: one for data, and one for `strata init`.
 RUN groupadd --gid 10001 strata \
     && useradd --uid 10001 --gid strata --no-log-init --home-dir /var/lib/strata \
         --shell /usr/sbin/nologin strata \
-    && install -d -o strata -g strata -m 700 /var/lib/strata
+    && install -d -o strata -g strata -m 700 /var/lib/strata /etc/strata
 COPY --from=build /strata /usr/local/bin/strata
 COPY --from=build /NOTICES /usr/share/doc/strata/NOTICES
 COPY --chmod=755 packaging/docker/entrypoint.sh /usr/local/bin/entrypoint.sh

@@ -1,4 +1,5 @@
-# A StrataKV cluster. See docs/containers.md, in particular before you scale it down.
+# A StrataKV cluster with TLS and access control. See docs/containers.md for the Secret that it needs,
+# and before you scale it down.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -58,10 +59,9 @@ spec:
               # No node is healthy until all three bootstrap nodes have initialised their volumes.
               # So if one is healthy and this volume is empty, it replaces a volume that was lost.
               cluster_exists() {
-                ca=${STRATA_SECURITY_CA_PATH:-}
                 for peer in "$first" "$second" "$third" "strata.$POD_NAMESPACE.svc:2379"; do
                   curl --fail --silent --noproxy '*' --connect-timeout 5 --max-time 30 \
-                    ${ca:+--cacert "$ca"} "http${ca:+s}://$peer/healthz" >/dev/null && return
+                    --cacert "$STRATA_SECURITY_CA_PATH" "https://$peer/healthz" >/dev/null && return
                 done
                 return 1
               }
@@ -97,19 +97,22 @@ spec:
             # Settings for all nodes (docs/settings.md).
             - name: STRATA_LOG_LEVEL
               value: info
-            # The names of the Service `strata`. Without TLS, the HTTP API refuses unknown names.
-            # Do not add strata.NAMESPACE, which can also be a public domain, such as strata.dev.
-            - name: STRATA_SERVER_HTTP_HOSTS
-              value: strata,strata.$(POD_NAMESPACE).svc,strata.$(POD_NAMESPACE).svc.cluster.local
+            - name: STRATA_SECURITY_CA_PATH
+              value: /etc/strata/ca.pem
+            - name: STRATA_SECURITY_CERT_PATH
+              value: /etc/strata/cert.pem
+            - name: STRATA_SECURITY_KEY_PATH
+              value: /etc/strata/key.pem
           ports:
             - name: strata
               containerPort: 2379
-          # /metrics responds as soon as the store is open, and needs no client certificate under TLS.
+          # /metrics responds as soon as the store is open, and needs no client certificate.
           # /healthz fails while a new node waits for its peers, which a restart does not fix.
           startupProbe:
             httpGet:
               path: /metrics
               port: strata
+              scheme: HTTPS
             periodSeconds: 2
             timeoutSeconds: 5
             # At least 30 minutes to read the Raft log.
@@ -118,6 +121,7 @@ spec:
             httpGet:
               path: /metrics
               port: strata
+              scheme: HTTPS
             periodSeconds: 10
             timeoutSeconds: 10
             failureThreshold: 6
@@ -125,6 +129,7 @@ spec:
             httpGet:
               path: /readyz
               port: strata
+              scheme: HTTPS
             # A recreated pod has a new IP address. Cached DNS records, which usually last 30 s, must
             # expire before a rolling update or an eviction stops the next pod.
             initialDelaySeconds: 40
@@ -147,6 +152,13 @@ spec:
           volumeMounts:
             - name: data
               mountPath: /var/lib/strata
+            - name: certificates
+              mountPath: /etc/strata
+              readOnly: true
+      volumes:
+        - name: certificates
+          secret:
+            secretName: strata-node
   volumeClaimTemplates:
     - metadata:
         name: data

@@ -3,6 +3,7 @@
 Start it with test-containers.sh, which provides private namespaces.
 """
 
+import json
 import os
 import re
 import signal
@@ -13,6 +14,7 @@ from typing import Any
 import yaml  # type: ignore[import-untyped]
 from containers_kubernetes import check_kubernetes
 from containers_runtime import (
+    HANG_SECONDS,
     PACKAGING,
     SUBNET,
     WORK,
@@ -51,6 +53,12 @@ def check_default_command(stage: Stage, host: Container) -> None:
     assert host.kv("get", "greeting") == "alone"
     node.stop()
 
+    # A new cluster for other containers is open only on request.
+    exposed = Container("exposed", stage, {"environment": {"ADVERTISE_ADDR": f"exposed:{port}"}},
+                        f"{SUBNET}.8")
+    exposed.start()
+    assert exposed.process.wait(HANG_SECONDS) == 2 and "--insecure" in exposed.log(), exposed.log()
+
     # With one variable, the same volume serves other containers, like a service of a CI job.
     address = f"{node.name}:{port}"
     set_dns(node.name, node.address)
@@ -83,14 +91,28 @@ def check_up(stage: Stage) -> None:
     cluster.stop()
 
 
-def check_compose(stage: Stage, services: dict[str, Any], host: Container) -> None:
+def host_container(name: str, stage: Stage, service: dict[str, Any]) -> Container:
+    """A client in the host's network, with the host's /etc/hosts."""
+    host = Container(name, stage, service)
+    run("mount", "--bind", WORK / "hosts", host.root / "etc/hosts")
+    return host
+
+
+def check_compose(stage: Stage, services: dict[str, Any]) -> None:
+    # Every `docker compose up` runs this service, and all but the first must keep the certificates.
+    init = Container("init", stage, services.pop("init"))
+    for _ in range(2):
+        init.start()
+        assert init.process.wait(HANG_SECONDS) == 0, init.log()
+    admin = {"environment": {"STRATA_PROFILE": "/etc/strata/cluster/admin"},
+             "volumes": ["config:/etc/strata:ro"]}
+    host = host_container("admin", stage, admin)
     nodes = [Container(name, stage, service, f"{SUBNET}.{number}")
              for number, (name, service) in enumerate(services.items(), 11)]
     first, second, third = nodes
     for node in nodes:
         set_dns(node.name, node.address)
-    endpoints = ",".join(node.advertised() for node in nodes)
-    app = Container("app", stage, {"environment": {"STRATA_ENDPOINTS": endpoints}}, f"{SUBNET}.3")
+    app = Container("app", stage, admin, f"{SUBNET}.3")
 
     first.start()
     app.reach(first.advertised())
@@ -101,6 +123,7 @@ def check_compose(stage: Stage, services: dict[str, Any], host: Container) -> No
     for node in nodes:
         app.reach(node.advertised())
         host.reach(node.advertised())
+    assert json.loads(app.strata("auth", "status", "--format=json"))["enabled"]
     app.kv("put", "greeting", "hello")
     for client in (host, *nodes):
         assert client.kv("get", "greeting") == "hello"
@@ -122,9 +145,7 @@ def check_compose(stage: Stage, services: dict[str, Any], host: Container) -> No
     # A node whose volume is lost joins as a new store.
     third.stop()
     run("find", WORK / third.service["volumes"][0].split(":")[0], "-mindepth", "1", "-delete")
-    kept = [word for word in third.service["command"]
-            if not word.startswith(("--id=", "--initial-cluster="))]
-    third.service["command"] = [*kept, f"--join={first.advertised()},{second.advertised()}"]
+    third.service["command"].append(f"--join={first.advertised()},{second.advertised()}")
     third.start()
     wait_until_healthy(third)
     first.strata("store", "drain", "3")
@@ -153,13 +174,11 @@ def main() -> None:
     add_address([], "br0", f"{SUBNET}.1")
     for interface in ("lo", "br0"):
         run("ip", "link", "set", interface, "up")
-    host = Container("host", stage, {})
     (WORK / "hosts").write_text(f"127.0.0.1 {' '.join(services)}\n")
-    run("mount", "--bind", WORK / "hosts", host.root / "etc/hosts")
     try:
-        check_default_command(stage, host)
+        check_default_command(stage, host_container("host", stage, {}))
         check_up(stage)
-        check_compose(stage, services, host)
+        check_compose(stage, services)
         check_kubernetes(stage)
     except Exception:
         for log in sorted(WORK.glob("*.log")):

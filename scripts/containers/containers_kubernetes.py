@@ -7,6 +7,7 @@ the manifest's probes but ignores their periods and thresholds, which depend on 
 import json
 import os
 import re
+import ssl
 import subprocess
 import urllib.request
 from http.client import HTTPException
@@ -37,10 +38,11 @@ ADDRESSES = (f"{SUBNET}.{number}" for number in count(100))
 DNS_CACHE_SECONDS = 30
 # Anything else could change a pod's behaviour without the test noticing.
 POD_KEYS = {"automountServiceAccountToken", "enableServiceLinks", "terminationGracePeriodSeconds",
-            "affinity", "securityContext", "containers"}
+            "affinity", "securityContext", "containers", "volumes"}
 CONTAINER_KEYS = {"name", "image", "command", "env", "ports", "startupProbe", "livenessProbe",
                   "readinessProbe", "resources", "securityContext", "volumeMounts"}
-FOLLOWER_KEYS = {"name", "image", "args", "envFrom", "env", "resources", "securityContext"}
+FOLLOWER_KEYS = {"name", "image", "args", "envFrom", "env", "resources", "securityContext",
+                 "volumeMounts"}
 
 Manifest = dict[str, Any]
 
@@ -88,6 +90,25 @@ def privileges(pod: Manifest) -> dict[str, Any]:
     }
 
 
+def create_secrets(namespace: str) -> None:
+    """Runs the commands of docs/containers.md. A directory takes the place of each Secret."""
+    prepared = WORK / f"{namespace}-cluster"
+    run(IMAGE / "usr/local/bin/strata", "init", prepared, "--nodes", f"strata.{namespace}.svc:2379",
+        "--host", f"*.strata-peers.{namespace}.svc")
+    # The default mode of a Secret's files.
+    run("chmod", "-R", "a+rX", prepared)
+    for name, source in (("strata-node", "node1"), ("strata-admin", "admin")):
+        (prepared / source).rename(WORK / f"{namespace}-{name}")
+
+
+def secret_volume(pod: Manifest, namespace: str) -> str:
+    """Translates the mount of a pod's only Secret into Compose's terms."""
+    [volume] = pod["volumes"]
+    [mount] = [mount for mount in pod["containers"][0]["volumeMounts"]
+               if mount["name"] == volume["name"]]
+    return f"{namespace}-{volume['secret']['secretName']}:{mount['mountPath']}:ro"
+
+
 def expand(text: str, environment: dict[str, str]) -> str:
     return re.sub(r"\$\((\w+)\)", lambda name: environment[name[1]], text)
 
@@ -112,7 +133,7 @@ class Pod(Container):
         self.dns_name = f"{self.pod_name}.{spec['serviceName']}.{namespace}.svc"
         [self.spec] = spec["template"]["spec"]["containers"]
 
-        [claim], [mount] = spec["volumeClaimTemplates"], self.spec["volumeMounts"]
+        [claim], [mount, _] = spec["volumeClaimTemplates"], self.spec["volumeMounts"]
         assert mount["name"] == claim["metadata"]["name"]
         self.volume = WORK / f"{mount['name']}-{name}"
         # Unlike a Docker volume, a claim belongs to root and is writable only through fsGroup.
@@ -126,7 +147,8 @@ class Pod(Container):
             "entrypoint": self.spec["command"],
             "command": [],
             **privileges(spec["template"]["spec"]),
-            "volumes": [f"{self.volume.name}:{mount['mountPath']}"],
+            "volumes": [f"{self.volume.name}:{mount['mountPath']}",
+                        secret_volume(spec["template"]["spec"], namespace)],
         }, next(ADDRESSES))
 
     @property
@@ -157,8 +179,11 @@ class Pod(Container):
                   if port["name"] == request["port"]]
         try:
             host = f"[{self.ip}]" if self.uses_ipv6 else self.ip
-            url = f"http://{host}:{port}{request['path']}"
-            urllib.request.urlopen(url, timeout=HANG_SECONDS).close()
+            url = f"{request['scheme'].lower()}://{host}:{port}{request['path']}"
+            # The kubelet does not verify certificates.
+            unverified = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+            unverified.check_hostname, unverified.verify_mode = False, ssl.CERT_NONE
+            urllib.request.urlopen(url, timeout=HANG_SECONDS, context=unverified).close()
         except (OSError, HTTPException):
             return False
         return True
@@ -183,14 +208,14 @@ class Cluster:
 
     def __init__(self, stage: Stage, namespace: str) -> None:
         statefulset, service = read_manifests()
+        create_secrets(namespace)
         self.pods = [Pod(stage, statefulset, ordinal, namespace)
                      for ordinal in range(statefulset["spec"]["replicas"] + 1)]
         self.running: list[Pod] = []
         self.service = f"{service['metadata']['name']}.{namespace}.svc"
-        [port] = service["spec"]["ports"]
-        environment = {"STRATA_ENDPOINTS": f"{self.service}:{port['port']}"}
-        self.client = Container(f"{namespace}-client", stage, {"environment": environment},
-                                next(ADDRESSES))
+        options = {"environment": {"STRATA_PROFILE": "/etc/strata"},
+                   "volumes": [f"{namespace}-strata-admin:/etc/strata:ro"]}
+        self.client = Container(f"{namespace}-client", stage, options, next(ADDRESSES))
         self.written = ""
 
     def create(self, pod: Pod, *, publish: bool = True) -> None:
@@ -252,18 +277,13 @@ def check_bootstrap(cluster: Cluster) -> None:
     cluster.assert_stores({1: first, 2: second, 3: third})
 
 
-def check_http_hosts(cluster: Cluster) -> None:
-    cluster.strata("cluster", "set", "http-api", "on")
+def check_http_api(cluster: Cluster) -> None:
+    def get(*options: str) -> str:
+        return run(*cluster.client.command("curl", "--silent", "--cacert", "/etc/strata/ca.pem",
+                                           *options, f"https://{cluster.service}:2379/api/kv/writes"))
 
-    def get(host: str) -> str:
-        return run(*cluster.client.command("curl", "--silent", "--header", f"Host: {host}:2379",
-                                           f"{cluster.service}:2379/api/kv/writes"))
-
-    wait_for("the HTTP API", lambda: get(cluster.service) == cluster.written)
-    for host in ("strata", f"{cluster.service}.cluster.local"):
-        assert get(host) == cluster.written, f"{host} is refused"
-    refusal = json.loads(get("other.invalid"))
-    assert refusal["code"] == "host" and "other.invalid" in refusal["detail"], refusal
+    assert get("--cert", "/etc/strata/cert.pem", "--key", "/etc/strata/key.pem") == cluster.written
+    assert json.loads(get())["status"] in (401, 403), "a stranger can read"
 
 
 def follower_pod(stage: Stage, secret: dict[str, str]) -> Container:
@@ -280,7 +300,7 @@ def follower_pod(stage: Stage, secret: dict[str, str]) -> Container:
     environment = environment_of(container, {"metadata.namespace": NAMESPACE}, secret)
     options = {"command": [expand(word, environment) for word in container["args"]],
                "environment": environment,
-               "volumes": [f"repository:{stage['VOLUME'][0]}"]}
+               "volumes": [f"repository:{stage['VOLUME'][0]}", secret_volume(pod, NAMESPACE)]}
     return Container("follower", stage, options | privileges(pod), f"{SUBNET}.5")
 
 
@@ -396,7 +416,7 @@ def check_lost_majority(old: Cluster, stage: Stage) -> None:
         new.create(pod)
     new.wait_until_ready(*pods)
     restore = pods[0].command("strata", f"--timeout={HANG_SECONDS}",
-                              "backup", "restore", "-", "--allow-salvaged")
+                              "backup", "restore", "-", "--allow-salvaged", "--users")
     subprocess.check_output(restore, input=archive, timeout=2 * HANG_SECONDS)
     new.written = old.written
     new.assert_serves()
@@ -406,7 +426,7 @@ def check_lost_majority(old: Cluster, stage: Stage) -> None:
 def check_kubernetes(stage: Stage) -> None:
     cluster = Cluster(stage, NAMESPACE)
     check_bootstrap(cluster)
-    check_http_hosts(cluster)
+    check_http_api(cluster)
     check_follower(cluster, stage)
     check_lost_volume(cluster)
     check_scale_up(cluster)

@@ -23,7 +23,7 @@ HANG_SECONDS = 120
 INSTRUCTIONS = {"FROM", "RUN", "COPY", "USER", "VOLUME", "EXPOSE", "ENV", "HEALTHCHECK",
                 "STOPSIGNAL", "ENTRYPOINT", "CMD"}
 SERVICE_KEYS = {"build", "restart", "stop_grace_period", "read_only", "cap_drop", "security_opt",
-                "user", "entrypoint", "command", "environment", "ports", "volumes"}
+                "user", "entrypoint", "command", "environment", "ports", "volumes", "depends_on"}
 
 Stage = dict[str, list[str]]
 
@@ -115,11 +115,11 @@ class Container:
         if self.service.get("read_only"):
             run("mount", "-o", "remount,bind,ro", self.root)
         for volume in self.service.get("volumes", []):
-            source, target = volume.split(":")
-            assert target in self.stage["VOLUME"], f"{target} is not the image's volume"
+            source, target, *mode = volume.split(":")
+            assert Path(f"{IMAGE}{target}").is_dir(), f"{target} is not in the image"
             if not (WORK / source).exists():
                 run("cp", "-a", f"{IMAGE}{target}", WORK / source)
-            run("mount", "--bind", WORK / source, f"{self.root}{target}")
+            run("mount", "-o", ",".join(["bind", *mode]), WORK / source, f"{self.root}{target}")
 
     def set_address(self, address: str) -> None:
         self.address = address
@@ -179,8 +179,8 @@ class Container:
         wait_for(f"{self.name} to reach {address}", lambda: self.succeeds("curl", f"{address}/healthz"))
 
     def advertised(self) -> str:
-        [flag] = [word for word in self.service["command"] if word.startswith("--advertise-addr=")]
-        return flag.split("=")[1]
+        [published] = self.service["ports"]
+        return f"{self.name}:{published.split(':')[1]}"
 
     def strata(self, *arguments: str) -> str:
         return run(*self.command("strata", f"--timeout={HANG_SECONDS}", *arguments))

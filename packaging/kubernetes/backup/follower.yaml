@@ -2,6 +2,7 @@
 # AWS_SECRET_ACCESS_KEY, AWS_REGION and, except for AWS, AWS_ENDPOINT_URL to backup.env, and run:
 #
 #   kubectl create secret generic strata-backup --from-env-file=backup.env
+#   kubectl create secret generic strata-admin --from-file=cluster/admin
 #   kubectl apply -f packaging/kubernetes/backup
 apiVersion: apps/v1
 kind: Deployment
@@ -47,6 +48,8 @@ spec:
                   fieldPath: metadata.namespace
             - name: STRATA_ENDPOINTS
               value: strata.$(POD_NAMESPACE).svc:2379
+            - name: STRATA_PROFILE
+              value: /etc/strata
           resources:
             requests:
               cpu: 100m
@@ -58,3 +61,11 @@ spec:
             readOnlyRootFilesystem: true
             capabilities:
               drop: [ALL]
+          volumeMounts:
+            - name: certificates
+              mountPath: /etc/strata
+              readOnly: true
+      volumes:
+        - name: certificates
+          secret:
+            secretName: strata-admin
