@@ -17,6 +17,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
+use rustls::sign::CertifiedKey;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 
 use super::defect::Defect;
@@ -69,6 +70,7 @@ pub enum CredentialsError {
 pub(super) struct Loaded {
     pub(super) configs: Configs,
     pub(super) chain: Vec<CertificateDer<'static>>,
+    pub(super) key: Arc<CertifiedKey>,
     pub(super) roots: Arc<RootCertStore>,
     pub(super) verifier: Arc<dyn ClientCertVerifier>,
     pub(super) lifetimes: Vec<Lifetime>,
@@ -111,7 +113,7 @@ impl CertificateFiles {
             .map_err(|error| unusable(&self.ca, &error))?;
         // Validate the key on its own first, so that an error names the key file and not the
         // certificate file.
-        provider
+        let signer = provider
             .key_provider
             .load_private_key(key.clone_key())
             .map_err(|_| unusable(&self.key, &UNSUPPORTED_KEY))?;
@@ -146,6 +148,7 @@ impl CertificateFiles {
         };
         Ok(Loaded {
             lifetimes: lifetimes((&self.certificate, &chain), (&self.ca, &authorities)),
+            key: Arc::new(CertifiedKey::new(chain.clone(), signer)),
             configs,
             chain,
             roots,

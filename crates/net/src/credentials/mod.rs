@@ -12,12 +12,14 @@ mod defect;
 pub(crate) mod expiry;
 mod files;
 pub(crate) mod name;
+mod public;
 #[cfg(test)]
 mod tests;
 mod tls_error;
 mod verify;
 
 use std::fmt;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -39,6 +41,8 @@ type OnReload = Box<dyn Fn(Result<(), CredentialsError>) + Send + Sync>;
 /// The current certificates of a node or client.
 pub struct Credentials {
     files: CertificateFiles,
+    /// A server's [public certificate](Credentials::with_public).
+    public: Option<CertificateFiles>,
     /// The advertised host of a node; `None` for a client.
     host: Option<String>,
     on_reload: OnReload,
@@ -50,7 +54,7 @@ pub struct Credentials {
 struct Reloads {
     checked: Instant,
     /// Identifies the files that were last loaded or rejected.
-    stamps: Stamps,
+    stamps: (Stamps, Option<Stamps>),
     rejected: Option<CredentialsError>,
 }
 
@@ -83,12 +87,13 @@ impl Credentials {
             checked: Instant::now(),
             // Read the file metadata before the contents, so that the next check detects a file
             // that changed during loading.
-            stamps: files.stamps(),
+            stamps: (files.stamps(), None),
             rejected: None,
         };
         Ok(Credentials {
             in_use: Mutex::new(Arc::new(files.load()?)),
             files,
+            public: None,
             host: None,
             on_reload: Box::new(on_reload),
             reloads: Mutex::new(reloads),
@@ -104,6 +109,26 @@ impl Credentials {
     pub fn serving_at(mut self, address: &str) -> Self {
         self.host = Some(crate::endpoints::host_of(address).to_owned());
         self
+    }
+
+    /// Adds a certificate of another authority, which a server presents for the host names that its
+    /// own lacks. It is reloaded with the other files.
+    ///
+    /// # Errors
+    /// The files cannot be used for any handshake.
+    pub fn with_public(
+        mut self,
+        certificate: PathBuf,
+        key: PathBuf,
+    ) -> Result<Self, CredentialsError> {
+        self.public = Some(CertificateFiles {
+            ca: self.files.ca.clone(),
+            certificate,
+            key,
+        });
+        self.reloads.get_mut().stamps = self.stamps();
+        *self.in_use.get_mut() = Arc::new(self.load()?);
+        Ok(self)
     }
 
     /// Reloads changed files and verifies the certificate in use. `now` is the time since the Unix
@@ -156,9 +181,22 @@ impl Credentials {
         self.in_use.lock().clone()
     }
 
+    fn stamps(&self) -> (Stamps, Option<Stamps>) {
+        let public = self.public.as_ref().map(CertificateFiles::stamps);
+        (self.files.stamps(), public)
+    }
+
+    fn load(&self) -> Result<Loaded, CredentialsError> {
+        let mut loaded = self.files.load()?;
+        if let Some(public) = &self.public {
+            loaded.add_public(public.load()?);
+        }
+        Ok(loaded)
+    }
+
     fn reload(&self, reloads: &mut Reloads, now: u64) {
         reloads.checked = Instant::now();
-        let stamps = self.files.stamps();
+        let stamps = self.stamps();
         // Retry rejected files even if they are unchanged, because their permissions may have been
         // fixed or their validity period may have begun.
         if stamps == reloads.stamps && reloads.rejected.is_none() {
@@ -180,7 +218,7 @@ impl Credentials {
     }
 
     fn load_renewal(&self, in_use: &Loaded, now: u64) -> Result<Loaded, CredentialsError> {
-        let renewal = self.files.load()?;
+        let renewal = self.load()?;
         let tolerated = self.defects(in_use, now);
         let mut defects = self.defects(&renewal, now);
         defects.retain(|defect| !tolerated.iter().any(|known| known.is_same_kind(defect)));

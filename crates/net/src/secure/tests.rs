@@ -368,3 +368,43 @@ fn bad_input_certificate_file_is_named_in_the_error() {
     let line = refusal(CertificateFiles::in_dir(&dir.path().join("none")));
     assert!(line.contains("cannot read"), "{line}");
 }
+
+#[tokio::test]
+async fn public_certificate_serves_only_the_names_that_the_own_lacks_and_is_reloaded() {
+    let [own, public, next] = ["own", "public", "next"].map(|name| Authority::new(name).unwrap());
+    let dirs = [(); 2].map(|()| TempDir::new().unwrap());
+    let write = |authority: &Authority, hosts: &[&str], dir: &TempDir| {
+        let signed = authority.sign("test", hosts, VALID).unwrap();
+        signed.write(authority, dir.path()).unwrap()
+    };
+    let mut server = Security::read(write(&own, &["127.0.0.1", "node.example"], &dirs[0])).unwrap();
+    let files = write(&public, &["kv.example", "node.example"], &dirs[1]);
+    let credentials = server.credentials.with_public(files.certificate, files.key);
+    server.credentials = credentials.unwrap().serving_at("node.example:1");
+    let is_signed = async |host: &str, authority: &Authority| {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (address, name) = (
+            listener.local_addr().unwrap().to_string(),
+            format!("{host}:1"),
+        );
+        let client = side_of(&own, authority, "client", VALID);
+        let accept = async { server.accept(listener.accept().await?.0).await };
+        let (_, dialled) = tokio::join!(
+            accept,
+            crate::dial_as(&address, &name, TIMEOUT, Some(&client))
+        );
+        dialled.is_ok()
+    };
+    assert!(is_signed("kv.example", &public).await);
+    assert!(is_signed("node.example", &own).await);
+    assert!(is_signed("127.0.0.1", &own).await);
+
+    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap();
+    std::fs::write(CertificateFiles::in_dir(dirs[1].path()).key, "").unwrap();
+    assert!(server.credentials.check(now).rejected_renewal.is_some());
+    assert!(is_signed("kv.example", &public).await);
+    write(&next, &["kv.example"], &dirs[1]);
+    let status = server.credentials.check(now);
+    assert_eq!((status.rejected_renewal, status.defect), (None, None));
+    assert!(is_signed("kv.example", &next).await);
+}
