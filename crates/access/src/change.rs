@@ -5,21 +5,24 @@
 //!   Its locks therefore name only keys that every user of that grant can see.
 //! * A keyspace's ID is never reused for a keyspace with another name.
 //! * While access control is enabled, the last administrator cannot be removed.
+//! * A viewer's grants are read-only, and every token has a user.
 
 use bytes::Bytes;
 use prost::Message;
 use strata_proto::keyspacepb::{KeyspaceMeta, KeyspaceState};
-use strata_proto::refusal::{KEYSPACE_BEING_DELETED, KEYSPACE_MISSING};
+use strata_proto::refusal::{KEYSPACE_BEING_DELETED, KEYSPACE_MISSING, NEEDS_LEVEL};
 use strata_proto::stratapb::change_access_request::Change;
 use strata_proto::stratapb::{
     AccessPolicy, AddUser, ChangeGrant, ChangeQuota, Grant, PutKeyspace, Quota, Role, UsageScope,
     User, change_grant, grant,
 };
+use strata_raftstore::TOKEN_LEVEL;
 
 use crate::policy::{
     DEFAULT_KEYSPACE, KEYSPACE_ID_MAX, PREFIX_BYTES_MAX, check_keyspace_name, check_user_name,
     find_keyspace, name_of, role_name, shown, user_position, uses_last_name,
 };
+use crate::tokens::{add_token, revoke_token, token_id};
 
 /// Maximum size of the encoded policy. The policy and the store list must fit together in one
 /// handshake message.
@@ -43,6 +46,22 @@ pub enum ChangeError {
 
 use ChangeError::{Invalid, NotFound};
 
+/// Checks that all stores of a cluster at this level understand a change. An older one would drop
+/// the tokens, and take a viewer for a client.
+///
+/// # Errors
+/// The change needs a higher level.
+pub fn check_level(change: &Change, level: u64) -> Result<(), String> {
+    let subject = match change {
+        _ if level >= TOKEN_LEVEL => return Ok(()),
+        Change::AddToken(_) => "a token",
+        Change::AddUser(user) if user.role() == Role::Viewer => "the role viewer",
+        _ => return Ok(()),
+    };
+    let advice = format!("{TOKEN_LEVEL}, but the cluster has level {level}: upgrade all nodes");
+    Err(NEEDS_LEVEL.about(subject, advice))
+}
+
 /// Applies a change, and returns the next version of the policy, or `None` if the change has no
 /// effect. `now_seconds` is the time since 1970.
 ///
@@ -60,6 +79,8 @@ pub fn apply(
         Change::Grant(change) => grant(&mut next, change)?,
         Change::Revoke(change) => revoke(&mut next, change)?,
         Change::Quota(change) => change_quota(&mut next, change)?,
+        Change::AddToken(token) => add_token(&mut next, token, now_seconds)?,
+        Change::RevokeToken(id) => revoke_token(&mut next, id)?,
         Change::Enable(enabled) => next.enabled = *enabled,
         Change::LastCommonName(last) => next.last_common_name = Some(*last),
         Change::PutKeyspace(keyspace) => put_keyspace(&mut next, keyspace, now_seconds)?,
@@ -72,11 +93,12 @@ pub fn apply(
     // Check the size limit only for additions, so that other changes remain possible when the
     // policy is full.
     let is_addition = matches!(change, Change::AddUser(_) | Change::Grant(_))
+        || next.tokens.len() > policy.tokens.len()
         || next.quotas.len() > policy.quotas.len()
         || next.keyspaces.len() > policy.keyspaces.len();
     if is_addition && next.encoded_len() > POLICY_BYTES_MAX {
         return Err(Invalid(format!(
-            "users, grants, quotas and keyspaces may take at most {} KiB: remove some users or grants",
+            "users, grants, tokens, quotas and keyspaces may take at most {} KiB: remove some users or grants",
             POLICY_BYTES_MAX >> 10
         )));
     }
@@ -123,6 +145,10 @@ pub fn describe(change: &Change) -> String {
             Some(bytes) => format!("limit {} to {bytes} bytes", name_of(keyspace, prefix)),
             None => format!("remove the quota of {}", name_of(keyspace, prefix)),
         },
+        Change::AddToken(token) => {
+            format!("add token {} for {:?}", token_id(&token.hash), token.user)
+        }
+        Change::RevokeToken(id) => format!("revoke token {id}"),
         Change::Enable(true) => "enable access control".to_owned(),
         Change::Enable(false) => "disable access control".to_owned(),
         Change::LastCommonName(true) => "use the last common name".to_owned(),
@@ -167,7 +193,7 @@ fn add_user(policy: &mut AccessPolicy, user: &AddUser) -> Result<(), ChangeError
     }
 }
 
-fn existing_user(policy: &AccessPolicy, name: &str) -> Result<usize, ChangeError> {
+pub(crate) fn existing_user(policy: &AccessPolicy, name: &str) -> Result<usize, ChangeError> {
     check_user_name(name).map_err(Invalid)?;
     user_position(policy, name).map_err(|_| NotFound(format!("user {name:?} does not exist")))
 }
@@ -175,6 +201,7 @@ fn existing_user(policy: &AccessPolicy, name: &str) -> Result<usize, ChangeError
 fn remove_user(policy: &mut AccessPolicy, name: &str) -> Result<(), ChangeError> {
     let position = existing_user(policy, name)?;
     let removed = policy.users.remove(position);
+    policy.tokens.retain(|token| token.user != name);
     let is_admin = |user: &User| user.role() == Role::Admin;
     if policy.enabled && is_admin(&removed) && !policy.users.iter().any(is_admin) {
         return Err(Invalid(format!(
@@ -204,9 +231,15 @@ fn recorded_keys(policy: &AccessPolicy, change: &ChangeGrant) -> Result<grant::K
 fn grant(policy: &mut AccessPolicy, change: &ChangeGrant) -> Result<(), ChangeError> {
     let (name, position) = (&change.user, existing_user(policy, &change.user)?);
     let keys = recorded_keys(policy, change)?;
-    if policy.users[position].role() != Role::Client {
+    let role = policy.users[position].role();
+    if role.includes(Role::Admin) {
         return Err(Invalid(format!(
             "{name:?} is not a client, and may already use all keys"
+        )));
+    }
+    if role == Role::Viewer && !change.read_only {
+        return Err(Invalid(format!(
+            "{name:?} is a viewer, and may change nothing: add --read-only"
         )));
     }
     if let grant::Keys::Prefix(prefix) = &keys {

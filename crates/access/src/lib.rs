@@ -10,6 +10,7 @@
 //! | `permissions` | what one caller may do under one version of the policy |
 //! | `lockout` | the changes that would lock out a store or the caller |
 //! | `change` | validates a change, and builds the next version |
+//! | `tokens` | the secrets with which users prove their names over HTTP |
 //! | `scopes` | the prefixes and keyspaces whose usage is listed |
 //! | `policy` | names, limits and lookups |
 //!
@@ -23,9 +24,10 @@ mod policy;
 mod quotas;
 mod raw;
 mod scopes;
+mod tokens;
 mod txn;
 
-pub use change::{ChangeError, apply, describe, find_scope};
+pub use change::{ChangeError, apply, check_level, describe, find_scope};
 pub use lockout::{check_lockout, may_lock_out};
 pub use permissions::{Denied, Grants, Permissions};
 pub use policy::{
@@ -35,6 +37,10 @@ pub use policy::{
 };
 pub use quotas::{check_quotas, check_raw_quotas, toggle_quotas};
 pub use scopes::{listed_scopes, named_scope, scope_name, scope_ranges};
+pub use tokens::{
+    TOKEN_PREFIX, TokenHash, browser_key, browser_key_hash, has_expired, token_hash, token_id,
+    token_secret, token_user,
+};
 
 #[cfg(test)]
 mod tests;

@@ -63,7 +63,7 @@ pub fn check_lockout(
                 "this would lock out {who}: the certificate has no valid common name, URI or DNS name"
             ));
         }
-        let has_role = find_user(next, name).is_some_and(|user| user.role() >= role);
+        let has_role = find_user(next, name).is_some_and(|user| user.role().includes(role));
         if !has_role && missing.iter().all(|(known, _)| *known != name) {
             let role = role_name(role);
             missing.push((name, format!("{who} (user {name:?} needs the role {role})")));

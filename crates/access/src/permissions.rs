@@ -52,8 +52,8 @@ pub struct Permissions {
     name: String,
     /// The caller's role, or `None` for an unknown user.
     role: Option<Role>,
-    /// The owner ID that is recorded in the caller's sessions. It is 0 unless the caller has the
-    /// client role.
+    /// The owner ID that is recorded in the caller's sessions. It is 0 unless the caller is a
+    /// client or a viewer.
     pub(crate) session_owner: u64,
     /// The grants in API v1 and v2, or `None` if the caller may use all keys.
     grants: Option<[Grants; 2]>,
@@ -68,7 +68,8 @@ impl Permissions {
             true => user.map(|user| user.role()),
             false => Some(Role::Node),
         };
-        let client = user.filter(|_| role == Some(Role::Client));
+        let is_admin = role.is_some_and(|role| role.includes(Role::Admin));
+        let client = user.filter(|_| !is_admin);
         let (mut v1, mut v2) = (Vec::new(), Vec::new());
         for grant in client.iter().flat_map(|client| &client.grants) {
             match &grant.keys {
@@ -82,7 +83,7 @@ impl Permissions {
         Permissions {
             name: name.to_owned(),
             session_owner: client.map_or(0, |client| client.id),
-            grants: (role < Some(Role::Admin)).then(|| [v1, v2].map(Grants::new)),
+            grants: (!is_admin).then(|| [v1, v2].map(Grants::new)),
             role,
             policy,
         }
@@ -103,7 +104,7 @@ impl Permissions {
     /// Returns whether the caller has this role or a higher one.
     #[must_use]
     pub fn has_role(&self, role: Role) -> bool {
-        self.role >= Some(role)
+        self.role.is_some_and(|own| own.includes(role))
     }
 
     /// Checks that the caller has this role or a higher one.
@@ -114,6 +115,20 @@ impl Permissions {
         match self.has_role(role) {
             true => Ok(()),
             false => Err(self.denied(format!("does not have the role {}", role_name(role)))),
+        }
+    }
+
+    /// Checks that the caller may make the calls of TiKV's clients itself. Their responses reveal the
+    /// bounds of all regions, so a viewer reads only through the HTTP API.
+    ///
+    /// # Errors
+    /// The caller is a viewer.
+    pub fn admit_client_calls(&self) -> Result<(), Denied> {
+        match self.role {
+            Some(Role::Viewer) => {
+                Err(self.denied("is a viewer, and reads the keys of its grants only over HTTP"))
+            }
+            _ => Ok(()),
         }
     }
 

@@ -78,6 +78,7 @@ pub fn check_keyspace_name(name: &str) -> Result<(), String> {
 pub fn role_name(role: Role) -> &'static str {
     match role {
         Role::Client => "client",
+        Role::Viewer => "viewer",
         Role::Admin => "admin",
         Role::Node => "node",
     }

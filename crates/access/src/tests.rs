@@ -4,6 +4,7 @@ mod changes;
 mod feed;
 mod quotas;
 mod ranges;
+mod tokens;
 
 use std::sync::Arc;
 

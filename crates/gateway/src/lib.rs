@@ -43,7 +43,8 @@ use std::sync::Arc;
 
 use axum::body::{Body, HttpBody};
 use http::header::{
-    CACHE_CONTROL, CONTENT_LENGTH, CONTENT_SECURITY_POLICY, X_CONTENT_TYPE_OPTIONS,
+    CACHE_CONTROL, CONTENT_LENGTH, CONTENT_SECURITY_POLICY, WWW_AUTHENTICATE,
+    X_CONTENT_TYPE_OPTIONS,
 };
 use http::{HeaderValue, Method, Request, StatusCode};
 use strata_client::internal::HTTP_CLIENT;
@@ -116,6 +117,18 @@ impl Gateway {
 /// Returns the response to a connection whose user may not use the API.
 pub fn denied(detail: &str) -> http::Response<Body> {
     refusal(Code::Denied, detail)
+}
+
+/// Returns the response to a request whose token is not valid.
+pub fn invalid_token(detail: &str) -> http::Response<Body> {
+    let mut response = refusal(Code::InvalidToken, detail);
+    (response.headers_mut()).insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
+    response
+}
+
+/// Returns the response to a request that was ended, and may have written.
+pub fn interrupted(detail: &str) -> http::Response<Body> {
+    refusal(Code::Unknown, detail)
 }
 
 /// Returns the response to a connection that the node cannot serve.

@@ -18,6 +18,7 @@ pub(crate) type Result<T, E = Problem> = std::result::Result<T, E>;
 pub(crate) enum Code {
     Invalid,
     TooLarge,
+    InvalidToken,
     Denied,
     Disabled,
     Browser,
@@ -53,6 +54,7 @@ impl Code {
         match self {
             Self::Invalid => StatusCode::BAD_REQUEST,
             Self::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
+            Self::InvalidToken => StatusCode::UNAUTHORIZED,
             Self::Denied | Self::Disabled | Self::Browser | Self::Host => StatusCode::FORBIDDEN,
             Self::NotFound | Self::NoRoute | Self::NoKeyspace => StatusCode::NOT_FOUND,
             Self::Conflict

@@ -151,6 +151,8 @@ fn keyspaces(user: &Permissions) -> Vec<String> {
 
 fn refuse(refusal: ApiRefusal, version: Version) -> Response<Body> {
     let mut response = match refusal {
+        ApiRefusal::Token(detail) => return strata_gateway::invalid_token(detail),
+        ApiRefusal::Interrupted(detail) => return strata_gateway::interrupted(detail),
         ApiRefusal::Denied(detail) => strata_gateway::denied(&detail),
         ApiRefusal::Unavailable(detail) => strata_gateway::unavailable(detail),
     };

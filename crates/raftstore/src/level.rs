@@ -16,6 +16,8 @@ pub const KNOWN_LEVEL: u64 = 17;
 pub const FLOOR_LEVEL: u64 = 16;
 /// From this level on, stores confirm each other's reads in rounds that all regions share.
 pub(crate) const READ_ROUND_LEVEL: u64 = 17;
+/// From this level on, the access policy may have tokens and viewers.
+pub const TOKEN_LEVEL: u64 = 17;
 
 /// The cluster level as known to this store. Clones share the value, which rises while the store
 /// runs.

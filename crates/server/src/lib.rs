@@ -60,7 +60,7 @@ pub use rpc::handlers::Handlers;
 pub use rpc::listener::{bind, serve_port};
 pub use rpc::slots::Slots;
 pub use scrub::Scrubber;
-pub use security::{Caller, Callers, CertificateMonitor, open as open_security};
+pub use security::{Caller, Callers, CertificateMonitor, open as open_security, token};
 pub use services::tools::ToolService;
 pub use tikv::txn_service;
 pub use transport::{RegionSnapshots, SnapshotStreams, SnapshotTransfer};

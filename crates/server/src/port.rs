@@ -203,7 +203,7 @@ impl Port<'_> {
                 forwarded_hosts: Some(network.connections.clone()),
                 exchange: Some(self.exchange),
                 access: Access::All,
-                has_certificate: false,
+                is_identified: false,
                 caller: None,
                 slot: None,
             },

@@ -46,9 +46,9 @@ pub trait Method {
 pub enum Callers {
     /// Any connection, even of an unknown user.
     Anyone,
-    /// Any user.
+    /// Any user but a viewer, because the call may change something or reveal a region's bounds.
     Client,
-    /// Any user. Before it does anything else, the handler checks the role and the keys of each
+    /// Like `Client`. Before it does anything else, the handler checks the role and the keys of each
     /// command, and reports a refusal in the response message.
     Keys,
     /// Administrators.
@@ -58,6 +58,10 @@ pub enum Callers {
     OptionalAdmin,
     /// Nodes.
     Node,
+    /// Any user. The response has no key outside the caller's grants.
+    User,
+    /// Viewers and administrators. Only the latter may find a key in the response.
+    Viewer,
 }
 
 impl Callers {
@@ -65,10 +69,32 @@ impl Callers {
     pub fn role(self) -> Option<Role> {
         match self {
             Callers::Anyone => None,
-            Callers::Client | Callers::Keys => Some(Role::Client),
+            Callers::User | Callers::Client | Callers::Keys => Some(Role::Client),
+            Callers::Viewer => Some(Role::Viewer),
             Callers::Admin | Callers::OptionalAdmin => Some(Role::Admin),
             Callers::Node => Some(Role::Node),
         }
+    }
+}
+
+impl Role {
+    /// All roles, from the lowest to the highest.
+    pub const RANKED: [Role; 4] = [Role::Client, Role::Viewer, Role::Admin, Role::Node];
+
+    /// Returns the role's index in [`Role::RANKED`].
+    pub fn rank(self) -> usize {
+        match self {
+            Role::Client => 0,
+            Role::Viewer => 1,
+            Role::Admin => 2,
+            Role::Node => 3,
+        }
+    }
+
+    /// Returns whether this role is `other` or a higher one. `>=` would compare their stored
+    /// numbers instead.
+    pub fn includes(self, other: Role) -> bool {
+        self.rank() >= other.rank()
     }
 }
 

@@ -50,11 +50,11 @@ rpcs! {
         BatchCommands([BatchCommandsRequest]) -> [BatchCommandsResponse]: Keys, Batch, Unused;
     }
     pd "pdpb.PD" with pdpb {
-        GetMembers(GetMembersRequest) -> GetMembersResponse: Client, Small, Election;
+        GetMembers(GetMembersRequest) -> GetMembersResponse: User, Small, Election;
         Tso([TsoRequest]) -> [TsoResponse]: Client, Timestamps, Forward;
         AllocID(AllocIdRequest) -> AllocIdResponse: Admin, Small, Forward => AllocId;
-        GetStore(GetStoreRequest) -> GetStoreResponse: Client, Small, Forward => GetStore;
-        GetAllStores(GetAllStoresRequest) -> GetAllStoresResponse: Client, Small, Forward => GetAllStores;
+        GetStore(GetStoreRequest) -> GetStoreResponse: User, Small, Forward => GetStore;
+        GetAllStores(GetAllStoresRequest) -> GetAllStoresResponse: User, Small, Forward => GetAllStores;
         GetRegion(GetRegionRequest) -> GetRegionResponse: Client, Small, Forward => GetRegion;
         GetPrevRegion(GetRegionRequest) -> GetRegionResponse: Client, Small, Forward => GetPrevRegion;
         GetRegionByID(GetRegionByIdRequest) -> GetRegionResponse: Client, Small, Forward => GetRegionById;
@@ -80,7 +80,7 @@ rpcs! {
         AdvanceTxnSafePoint(AdvanceSafePointRequest) -> AdvanceSafePointResponse:
             Client, Small, SafePoint => AdvanceSafePoint;
         AdvanceGCSafePoint(AdvanceSafePointRequest) -> AdvanceSafePointResponse: Client, Small, SafePoint;
-        GetClusterInfo(GetClusterInfoRequest) -> GetClusterInfoResponse: Client, Small, Election;
+        GetClusterInfo(GetClusterInfoRequest) -> GetClusterInfoResponse: User, Small, Election;
     }
     keyspace "keyspacepb.Keyspace" with keyspacepb {
         LoadKeyspace(LoadKeyspaceRequest) -> LoadKeyspaceResponse: Client, Small, Election;
@@ -113,11 +113,11 @@ rpcs! {
         TransferLeader(TransferLeaderRequest) -> TransferLeaderResponse: Admin, Small, Store;
         SplitRegion(SplitRegionRequest) -> SplitRegionResponse: Admin, Small, Store;
         MergeRegion(MergeRegionRequest) -> MergeRegionResponse: Admin, Small, Election => MergeRegion;
-        Status(StatusRequest) -> StatusResponse: Admin, Regions, Forward => Status;
+        Status(StatusRequest) -> StatusResponse: Viewer, Regions, Forward => Status;
         ForgetStore(ForgetStoreRequest) -> ForgetStoreResponse: Admin, Small, Forward => ForgetStore;
         ChangeCluster(ChangeClusterRequest) -> ChangeClusterResponse: Admin, Small, Election => ChangeCluster;
-        Scheduling(SchedulingRequest) -> SchedulingResponse: Admin, Small, Forward => Scheduling;
-        GetTopology(TopologyRequest) -> Topology: Admin, Small, Forward => GetTopology;
+        Scheduling(SchedulingRequest) -> SchedulingResponse: Viewer, Small, Forward => Scheduling;
+        GetTopology(TopologyRequest) -> Topology: Viewer, Small, Forward => GetTopology;
         SetLeaderZones(LeaderZones) -> ChangeClusterResponse: Admin, Small, Election => SetLeaderZones;
         HttpApi(HttpApiRequest) -> HttpApiResponse: Admin, Small, Election => HttpApi;
         MovePeer(MovePeerRequest) -> MovePeerResponse: Admin, Small, Election => MovePeer;
@@ -128,12 +128,12 @@ rpcs! {
         History(HistoryRequest) -> HistoryResponse: Client, Small, Election => History;
         Eras(ErasRequest) -> ErasResponse: Client, Small, Election => Eras;
         Restores(UpdateRestores) -> RestoreList: Admin, Small, Election => Restores;
-        Backups(BackupsRequest) -> BackupList: Admin, Small, Forward => Backups;
+        Backups(BackupsRequest) -> BackupList: Viewer, Small, Forward => Backups;
         VerifyStore(VerifyStoreRequest) -> [VerifyStoreResponse]: Admin, Small, Unused;
         VerifyRegion(VerifyRegionRequest) -> Comparison: Admin, Small, Election => VerifyRegion;
         ChangeAccess(ChangeAccessRequest) -> ChangeAccessResponse: Admin, Small, Election => ChangeAccess;
         GetAccess(GetAccessRequest) -> GetAccessResponse: Admin, Small, Election => GetAccess;
-        Usage(UsageRequest) -> UsageReport: Client, Regions, Election => Usage;
+        Usage(UsageRequest) -> UsageReport: User, Regions, Election => Usage;
         ChangeKeyspace(ChangeKeyspaceRequest) -> ChangeKeyspaceResponse: Admin, Small, Election;
     }
     stores "stratapb.StoreTransport" with stratapb {

@@ -3,3 +3,5 @@
 mod access;
 mod closed;
 mod tls;
+mod tokens;
+mod visitor;

@@ -42,6 +42,7 @@ impl Admin {
             change,
             Change::RemoveUser(_)
                 | Change::Revoke(_)
+                | Change::RevokeToken(_)
                 | Change::Quota(ChangeQuota {
                     limit_bytes: None,
                     ..

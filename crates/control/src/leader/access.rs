@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::{StreamExt, stream};
 use slog::info;
 use strata_access::{
-    ChangeError, Permissions, apply, check_lockout, describe, may_lock_out, user_name,
+    ChangeError, Permissions, apply, check_level, check_lockout, describe, may_lock_out, user_name,
 };
 use strata_planted_faults::planted;
 use strata_proto::stratapb::{
@@ -163,6 +163,7 @@ impl Leader {
         // Check the role again, because the node that received the call may have an older policy.
         let permissions = Permissions::new(known.clone(), caller_under(&known));
         (permissions.check_role(Role::Admin)).map_err(CallError::invalid)?;
+        check_level(&change, self.context.cluster.decisions().level).map_err(CallError::Invalid)?;
         let next = apply(&known, &change, (host.wall_ms() / 1000) as i64);
         let next = next.map_err(|error| match error {
             ChangeError::Invalid(reason) => CallError::Invalid(reason),

@@ -35,6 +35,8 @@ pub struct Event {
     pub at_ms: u64,
     /// The description of the event that the status page shows, such as "node 2 started".
     pub text: String,
+    /// The kind of the finding that has begun or ended, if that is the event.
+    pub kind: Option<Kind>,
 }
 
 /// What is known about one node.
@@ -265,17 +267,18 @@ impl Observer {
             if !since.is_reported && now >= since.at + finding.kind.alert_delay() {
                 since.is_reported = true;
                 cause.clone_from(&finding.cause);
-                note(&mut self.events, at_ms, format!("detected: {cause}"));
+                note(&mut self.events, at_ms, format!("detected: {cause}")).kind =
+                    Some(finding.kind);
             }
             finding.since_ms = Some(since.at_ms);
             self.findings.push(finding);
         }
         arrange(&mut self.findings);
         let events = &mut self.events;
-        self.since.retain(|_, (since, cause)| {
+        self.since.retain(|(kind, _), (since, cause)| {
             let stays = now < since.seen + PAUSE_MAX;
             if !stays && since.is_reported {
-                note(events, at_ms, format!("resolved: {cause}"));
+                note(events, at_ms, format!("resolved: {cause}")).kind = Some(*kind);
             }
             stays
         });
@@ -351,11 +354,12 @@ impl Observer {
 }
 
 /// Adds an event to a list, and drops the oldest if the list is full.
-pub fn note(events: &mut VecDeque<Event>, at_ms: u64, text: String) {
+pub fn note(events: &mut VecDeque<Event>, at_ms: u64, text: String) -> &mut Event {
     if events.len() == EVENTS_MAX {
         events.pop_front();
     }
-    events.push_back(Event { at_ms, text });
+    let kind = None;
+    events.push_back_mut(Event { at_ms, text, kind })
 }
 
 #[cfg(test)]

@@ -4,9 +4,8 @@
 //! memory budget apply.
 //!
 //! Invariants
-//! * The pages lie under `/api`. A proxy that publishes the status page blocks that path, and would
-//!   otherwise publish the data too.
-//! * A page shows nothing of the node's own state, which only administrators may see.
+//! * The pages lie under `/api`, so a proxy that blocks that path publishes no data.
+//! * A page shows nothing of the node's own state, which only viewers and administrators may see.
 //! * A page has no script, makes a limited number of reads, and ends within [`PAGE_TIME`].
 
 mod difference;
@@ -35,8 +34,8 @@ use crate::{Gateway, Response, guards};
 use place::Place;
 pub use place::{link, search_link};
 
-/// The URL of the key browser's style sheet. The status page serves the same sheet, but only
-/// to administrators, whereas any user may use the key browser.
+/// The URL of the key browser's style sheet. The status page has the same sheet, but a proxy may
+/// publish only `/api`.
 pub(crate) const STYLE_URL: &str = "api/browse.css";
 /// How long a page may take, with all its reads.
 const PAGE_TIME: Duration = Duration::from_secs(30);
@@ -52,6 +51,7 @@ pub(crate) async fn page(gateway: &Arc<Gateway>, user: Option<String>, head: Par
         place.keyspace = name;
     }
     let mut keyspaces = Vec::new();
+    let login = html! { @if user.is_some() { a href="login" { "Log in or out" } } };
     let content = match (
         guards::check_page(&gateway.settings, user.is_none(), &head),
         &parsed,
@@ -75,7 +75,7 @@ pub(crate) async fn page(gateway: &Arc<Gateway>, user: Option<String>, head: Par
             Root::Above,
             &place.title(),
             STYLE_URL,
-            html! {},
+            login.clone(),
             html! { main.browser { (body) } },
         )
     };

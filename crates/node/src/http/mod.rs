@@ -5,6 +5,7 @@ mod json;
 mod keyspaces;
 mod page;
 mod plot;
+mod sight;
 mod slow;
 mod tikv;
 
@@ -12,7 +13,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use axum::Router;
-use axum::extract::{Path, RawQuery, State};
+use axum::extract::{DefaultBodyLimit, Path, RawQuery, State};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
@@ -30,6 +31,7 @@ use strata_txn::TxnService;
 use tonic::Request;
 
 use crate::overview::Overview;
+use sight::Sight;
 use strata_server::DiskSpace;
 use strata_server::PdService;
 use strata_server::Slots;
@@ -76,11 +78,15 @@ impl HttpState {
 
 /// Returns the plain HTTP routes.
 pub(crate) fn routes(state: HttpState) -> Router {
+    let login = get(page::login::form)
+        .post(page::login::submit)
+        .layer(DefaultBodyLimit::max(page::login::FORM_BYTES_MAX));
     Router::new()
         .route("/", get(page::cluster))
         .route("/nodes/{id}", get(page::node))
         .route("/regions/{id}", get(page::region))
         .route("/find", get(page::find))
+        .route("/login", login)
         .route("/page.css", get(async || strata_gateway::html::style()))
         .route("/page.js", get(page::script))
         .route("/why", get(why))
@@ -150,12 +156,19 @@ async fn ready(State(state): Shared) -> Response {
 
 /// Returns the cluster's findings, and the number of nodes whose state was used to compute them.
 /// `strata why` uses this endpoint.
-async fn why(State(state): Shared) -> Response {
+async fn why(State(state): Shared, sight: Sight) -> Response {
     if state.cluster.is_removed() {
         return refuse(StatusCode::GONE, REMOVED);
     }
     state.overview.refresh(&state.control, render).await;
-    response(json!(state.overview.evaluation().page))
+    let mut page = state.overview.evaluation().page.clone();
+    for finding in &mut page.findings {
+        let kind = finding.known_kind();
+        if let Some(cause) = kind.and_then(|kind| sight.other_cause(kind, finding.store_id)) {
+            finding.cause = cause;
+        }
+    }
+    response(json!(page))
 }
 
 /// Returns this store's replicas. With the query `?grouped`, the replicas are grouped by voters

@@ -43,6 +43,8 @@ const replace = (main) => {
 const refresh = async () => {
   try {
     const response = await fetch(location.href, { signal: AbortSignal.timeout(TIMEOUT_MS) });
+    // The login has ended, and a reload leads to the form.
+    if (response.status === 401 || response.status === 403) return location.reload();
     const next = new DOMParser().parseFromString(await response.text(), "text/html");
     // A proxy's error page or login page may have a `main` too.
     const main = next.querySelector("#stale ~ main");

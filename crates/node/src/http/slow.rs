@@ -6,11 +6,11 @@ use serde_json::json;
 use strata_diagnosis::pages::Unknown;
 use strata_raftstore::SLOW;
 
-use super::{Shared, response};
+use super::{Shared, Sight, response};
 use strata_diagnosis::pages::slow::{SlowPage, SlowRequest, Stage};
 use strata_server::wall_clock_ms;
 
-pub(super) async fn list(State(state): Shared) -> Response {
+pub(super) async fn list(State(state): Shared, sight: Sight) -> Response {
     let ms = |us: u64| us as f64 / 1000.0;
     let requests = state.metrics.slow.newest(usize::MAX, wall_clock_ms());
     let requests = requests.iter().map(|request| {
@@ -27,8 +27,8 @@ pub(super) async fn list(State(state): Shared) -> Response {
             region_id: request.region_id,
             call: request.call.clone(),
             outcome: request.outcome.clone(),
-            key: (request.keys > 0).then(|| hex::encode(&request.key)),
-            key_truncated: request.is_key_truncated,
+            key: (request.keys > 0 && sight.has_keys()).then(|| hex::encode(&request.key)),
+            key_truncated: request.is_key_truncated && sight.has_keys(),
             keys: request.keys,
             keyspace_id: request.keyspace_id,
             keyspace: request

@@ -206,7 +206,8 @@ impl Overview {
         let (mut state, now) = self.state();
         let at_ms = wall_clock_ms();
         state.on_summary(now, at_ms, summary.clone());
-        state.key_names = KeyNames::of_policy(&self.connections.cluster.access());
+        let policy = self.connections.cluster.access();
+        (state.key_names, state.has_login) = (KeyNames::of_policy(&policy), policy.enabled);
         state.tick(now);
         *self.own.lock() = summary;
         self.evaluate(&mut state, &builder.sources.control, render);

@@ -24,6 +24,8 @@ pub(crate) struct State {
     pub(crate) actions: VecDeque<Event>,
     /// The moves of leaders and replicas.
     pub(crate) moves: VecDeque<Event>,
+    /// Whether access control is enabled, so that browsers can log in.
+    pub(crate) has_login: bool,
 }
 
 impl Deref for State {
@@ -48,6 +50,7 @@ impl State {
             busy_keys: BusyKeys::default(),
             actions: VecDeque::new(),
             moves: VecDeque::new(),
+            has_login: false,
         }
     }
 

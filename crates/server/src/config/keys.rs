@@ -305,6 +305,11 @@ settings! {
         cert_path: String = "security.cert-path", "", "" ..= "\u{10ffff}";
         /// Private key for the certificate (PEM), without a passphrase.
         key_path: String = "security.key-path", "", "" ..= "\u{10ffff}";
+        /// A certificate of a public authority (PEM), for users of tokens. The node presents it
+        /// for the host names that its own certificate lacks.
+        public_cert_path: String = "security.public-cert-path", "", "" ..= "\u{10ffff}";
+        /// Private key for the public certificate (PEM), without a passphrase.
+        public_key_path: String = "security.public-key-path", "", "" ..= "\u{10ffff}";
         /// Set to `on` while enabling TLS node by node: the node also accepts plaintext
         /// connections, and connects to nodes that do not use TLS yet.
         transition: Switch = "security.transition", "off", "off" ..= "on";

@@ -356,6 +356,16 @@ impl Config {
                     .to_owned(),
             );
         }
+        let public = [&security.public_cert_path, &security.public_key_path];
+        if public.iter().any(|path| !path.is_empty())
+            && (named == 0 || public.iter().any(|path| path.is_empty()))
+        {
+            return Some(
+                "security.public-cert-path and security.public-key-path need each other, and the \
+                 node's own certificate in security.cert-path"
+                    .to_owned(),
+            );
+        }
         (named == 0 && security.transition == Switch::On).then(|| {
             "security.transition is on without certificates: set security.ca-path, \
              security.cert-path and security.key-path"

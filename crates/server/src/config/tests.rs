@@ -225,6 +225,7 @@ fn incomplete_tls_settings_are_refused() {
         ("ca-path = 'a'", true),
         ("ca-path = 'a'\nkey-path = 'b'", true),
         ("transition = 'on'", true),
+        ("public-cert-path = 'd'\npublic-key-path = 'e'", true),
         ("ca-path = 'a'\ncert-path = 'b'\nkey-path = 'c'", false),
     ] {
         let config = read(&format!("[security]\n{text}")).unwrap();

@@ -8,7 +8,7 @@ use futures::future::BoxFuture;
 
 /// Responds to a request under `/api`, given its user or the reason to refuse it.
 ///
-/// The user is `None` without TLS, and empty if the certificate has no valid name. The client's
+/// The user is `None` without TLS or a token, and empty if the certificate has no valid name. The client's
 /// `SocketAddr` is an extension of the request. The future is dropped if the client leaves. The network
 /// threads poll it, and the response's body.
 pub type ApiHook = Arc<
@@ -17,10 +17,14 @@ pub type ApiHook = Arc<
         + Sync,
 >;
 
-/// Why a connection may not use the HTTP API.
+/// Why a request may not use the HTTP API.
 pub enum ApiRefusal {
     /// Its user lacks the right.
     Denied(String),
+    /// Its token is not valid.
+    Token(&'static str),
+    /// Its token has ceased to be valid, and it may have written before that.
+    Interrupted(&'static str),
     /// The node cannot serve it.
     Unavailable(&'static str),
 }

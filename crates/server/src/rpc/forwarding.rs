@@ -41,8 +41,11 @@ pub(crate) fn register_remaining(control: &Arc<Control>, handlers: &mut Handlers
     }
     strata_proto::with_control_calls!(conversions);
     for (rpc, decode) in CALLS {
-        let needs_no_check =
-            rpc.path.starts_with("/stratapb.") && rpc.callers.role() >= Some(Role::Admin);
+        let needs_no_check = rpc.path.starts_with("/stratapb.")
+            && rpc
+                .callers
+                .role()
+                .is_some_and(|role| role.includes(Role::Viewer));
         if !needs_no_check || handlers.get(rpc.path).is_some() {
             continue;
         }

@@ -66,8 +66,9 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 const UNSENT_BYTES_MAX: u32 = 128 << 10;
 /// Maximum size of a request's headers.
 const HEADER_BYTES_MAX: u32 = 64 << 10;
-/// Maximum number of concurrent requests on a connection without a client certificate.
-const UNVERIFIED_STREAMS_MAX: u32 = 8;
+/// Maximum number of concurrent requests on a connection without a client certificate. HTTP/2 cannot
+/// wait for a token before it announces this.
+const UNVERIFIED_STREAMS_MAX: u32 = 128;
 
 /// Binds the node's port.
 ///
@@ -109,7 +110,7 @@ pub fn serve_port(
             forwarded_hosts: None,
             exchange: None,
             access: Access::All,
-            has_certificate: false,
+            is_identified: false,
             caller: None,
             slot: None,
         },
@@ -299,10 +300,10 @@ impl PortServer {
                 (Access::All, Some(caller)) if caller.is_known() => {
                     slot.promote_to_client(caller.name())
                 }
-                (Access::Pages, _) => slot.count_as_page_reader(),
-                (Access::All | Access::Nothing, _) => {}
+                (Access::All | Access::Pages | Access::Nothing, _) => {}
             }
-            let revoked = revoked(caller.clone().filter(|_| has_certificate), &slot);
+            let watched = (caller.clone()).filter(|_| has_certificate || access != Access::All);
+            let revoked = revoked(watched, has_certificate, &slot);
             tokio::pin!(revoked);
             if first == PREFACE[0]
                 && let Some(exchange) = services.exchange
@@ -321,7 +322,7 @@ impl PortServer {
                 return;
             }
             (services.access, services.caller) = (access, caller);
-            services.has_certificate = has_certificate;
+            services.is_identified = has_certificate;
             services.slot = Some(Arc::downgrade(&slot));
             if access != Access::All {
                 builder
@@ -388,11 +389,18 @@ async fn serve_http(
 }
 
 /// Completes when the caller loses a role that an earlier call on this connection required. The
-/// connection must then be closed. Meanwhile, a user who is removed loses its client slot.
-async fn revoked(caller: Option<Arc<Caller>>, slot: &Slot) {
+/// connection must then be closed. Meanwhile, a user who is removed, or whose token is revoked, loses
+/// its client slot.
+async fn revoked(caller: Option<Arc<Caller>>, has_certificate: bool, slot: &Slot) {
     let Some(caller) = caller else {
         return std::future::pending().await;
     };
+    if !has_certificate {
+        loop {
+            caller.lose_last_token().await;
+            slot.demote();
+        }
+    }
     let demoting = async {
         loop {
             caller.await_known(false).await;

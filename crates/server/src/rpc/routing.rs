@@ -33,10 +33,11 @@ use super::request_body::{BodyReader, Prefix};
 use super::request_memory::{NotAdmitted, RequestMemory};
 use super::response_memory::{Held, keep_until_sent};
 use super::slots::Slot;
+use super::unread::holding;
 use super::wire;
 use crate::connections::Connections;
 use crate::protocol;
-use crate::security::{Access, Caller};
+use crate::security::{Access, Caller, token};
 use crate::transport::ExchangeServer;
 
 /// Path prefix of TiKV's service, whose calls may ask to be forwarded.
@@ -94,7 +95,8 @@ pub(crate) struct PortServices {
     pub(crate) exchange: Option<ExchangeServer>,
     /// What the connection may access.
     pub(crate) access: Access,
-    pub(crate) has_certificate: bool,
+    /// Whether a certificate or a token names the caller.
+    pub(crate) is_identified: bool,
     /// If set, checks each request against the access policy.
     pub(crate) caller: Option<Arc<Caller>>,
     /// The connection's slot. A request that outlasts its connection must not hold it.
@@ -103,7 +105,11 @@ pub(crate) struct PortServices {
 
 /// The body of a response.
 type PortBody = EitherBody<CallBody, RouterBody>;
-type Responding = BoxFuture<'static, Result<http::Response<PortBody>, Infallible>>;
+pub(super) type Responding = BoxFuture<'static, Result<http::Response<PortBody>, Infallible>>;
+
+pub(super) fn ready(response: http::Response<CallBody>) -> Responding {
+    std::future::ready(Ok(response.map(EitherBody::Left))).boxed()
+}
 
 impl<B> Service<http::Request<B>> for PortServices
 where
@@ -119,10 +125,35 @@ where
         Poll::Ready(Ok(()))
     }
 
-    fn call(&mut self, mut request: http::Request<B>) -> Responding {
+    fn call(&mut self, request: http::Request<B>) -> Responding {
+        match token::presented(&request, self.access) {
+            Some(token) => self.token_request(token, request.map(RouterBody::new)),
+            None => (self.meet_stranger(&request)).unwrap_or_else(|| self.dispatch(request)),
+        }
+    }
+}
+
+impl PortServices {
+    /// Notes a request without a valid token. If its connection has no certificate either, a browser is
+    /// sent to the login form.
+    pub(super) fn meet_stranger<B>(&self, request: &http::Request<B>) -> Option<Responding> {
+        self.access.limit()?;
+        self.slot()?.count_as_page_reader();
+        let redirect = token::redirect_to_login(request).filter(|_| self.access == Access::Pages);
+        redirect.map(ready)
+    }
+
+    fn slot(&self) -> Option<Arc<Slot>> {
+        self.slot.as_ref()?.upgrade()
+    }
+
+    /// Checks a request against the rights of `caller`, and serves it.
+    pub(super) fn dispatch<B>(&self, mut request: http::Request<B>) -> Responding
+    where
+        B: Body<Data = Bytes> + Unpin + Send + 'static,
+        B::Error: Into<StdError> + Send + 'static,
+    {
         let of_call = |response: http::Response<_>| response.map(EitherBody::Left);
-        let of_router = |response: http::Response<_>| response.map(EitherBody::Right);
-        let ready = |response| std::future::ready(Ok(of_call(response))).boxed();
         if is_api(request.uri().path())
             && let Some(api) = &self.api
         {
@@ -136,8 +167,7 @@ where
             return ready(refusal);
         }
         if !protocol::is_call(request.uri().path()) {
-            let response = self.pools.pages.offload().run(self.router.call(request));
-            return async move { response.await.map(of_router) }.boxed();
+            return self.page_request(request.map(RouterBody::new));
         }
         if let Some(refusal) = protocol::refuse(&request) {
             return ready(refusal);
@@ -187,9 +217,26 @@ where
             Destination::Unknown(refusal) => ready(refusal.into_http()),
         }
     }
-}
 
-impl PortServices {
+    fn page_request(&self, request: http::Request<RouterBody>) -> Responding {
+        let limited = self.slot().filter(|_| self.access != Access::All);
+        let counted = match limited.map(|slot| slot.begin_open_page()) {
+            Some(None) => {
+                let status = http::StatusCode::TOO_MANY_REQUESTS;
+                return ready(protocol::refusal(status, "too many unread pages"));
+            }
+            counted => counted.flatten(),
+        };
+        let responding = (self.pools.pages.offload()).run(self.router.clone().call(request));
+        Box::pin(async move {
+            let Ok(mut response) = responding.await;
+            if let Some(counted) = counted {
+                response = response.map(|body| holding(body, counted));
+            }
+            Ok(response.map(EitherBody::Right))
+        })
+    }
+
     fn api_request(&self, api: ApiHook, mut request: http::Request<RouterBody>) -> Responding {
         if let Some(caller) = &self.caller {
             request.extensions_mut().insert(caller.address);
@@ -205,7 +252,7 @@ impl PortServices {
         })
     }
 
-    /// Admits the connection to the HTTP API, and returns its user. No header has a part in this.
+    /// Admits the caller to the HTTP API, and returns its user.
     fn api_user(&self) -> Result<Option<String>, ApiRefusal> {
         if let Some(limit) = self.access.limit() {
             return Err(ApiRefusal::Denied(limit.to_owned()));
@@ -219,13 +266,13 @@ impl PortServices {
             .map_err(ApiRefusal::Denied)?;
         match self.claim_slot(Cost::Values) {
             Some(reason) => Err(ApiRefusal::Unavailable(reason)),
-            None => Ok(self.has_certificate.then(|| caller.name().to_owned())),
+            None => Ok(self.is_identified.then(|| caller.name().to_owned())),
         }
     }
 
     /// Gives the connection the kind of slot that a call needs. Returns a refusal if none is free.
-    fn claim_slot(&self, cost: Cost) -> Option<&'static str> {
-        let (slot, caller) = self.slot.as_ref()?.upgrade().zip(self.caller.as_ref())?;
+    pub(super) fn claim_slot(&self, cost: Cost) -> Option<&'static str> {
+        let (slot, caller) = self.slot().zip(self.caller.as_ref())?;
         if caller.acts_as_node() {
             slot.promote_to_node();
         }

@@ -23,9 +23,11 @@ use tokio::time::Instant;
 
 use super::unread::Unread;
 
-/// Maximum number of connections that may read HTTP pages without a certificate. The limit exists
-/// because each such connection can make the node render and buffer `/metrics`.
+/// Maximum number of guests that have made a request without a certificate or a valid token. The
+/// limit exists because each of them can make the node render and buffer `/metrics`.
 const PAGE_READERS_MAX: usize = 64;
+/// Maximum number of pages that a connection may request at once in that way.
+const OPEN_PAGES_MAX: usize = 8;
 /// Guests and nodes each get one additional slot for this many slots of clients, within the bounds
 /// below. Together, they fit in the descriptors that `file_limit` sets aside.
 const CLIENTS_PER_RESERVED: u32 = 8;
@@ -59,7 +61,7 @@ struct Table {
     guests: BTreeMap<u64, Arc<Notify>>,
     /// The guests that have tried to use keys.
     refused: BTreeSet<u64>,
-    /// The guests without a certificate that may read pages.
+    /// The guests that have made a request without a certificate or a valid token.
     page_readers: BTreeSet<u64>,
     /// When a client was last refused, and who held the slots then.
     last_refusal: Option<(Instant, String)>,
@@ -108,6 +110,8 @@ pub(crate) struct Slot {
     eviction: Arc<Notify>,
     permit: Mutex<OwnedSemaphorePermit>,
     unread: OnceLock<Unread>,
+    /// Each unsent page for an unidentified caller holds a reference.
+    open_pages: Arc<()>,
     /// These flags change under the table's lock, and let requests avoid it.
     is_client: AtomicBool,
     is_node: AtomicBool,
@@ -151,6 +155,7 @@ impl Slots {
             eviction,
             permit: Mutex::new(permit.expect("the semaphore is never closed")),
             unread: OnceLock::new(),
+            open_pages: Arc::default(),
             is_client: AtomicBool::new(false),
             is_node: AtomicBool::new(false),
         })
@@ -232,16 +237,21 @@ impl Slot {
         }
     }
 
-    /// Records that the guest has no certificate, but may read pages.
+    /// Records that the connection has made a request without a certificate or a valid token.
     pub(crate) fn count_as_page_reader(&self) {
         let mut table = self.slots.table.lock();
-        if table.guests.contains_key(&self.number) {
+        if table.guests.contains_key(&self.number) && !table.page_readers.contains(&self.number) {
             if table.page_readers.len() >= PAGE_READERS_MAX {
                 let oldest = table.page_readers.first().copied();
                 table.evict(oldest);
             }
             table.page_readers.insert(self.number);
         }
+    }
+
+    /// Counts a page for an unidentified caller until the result is dropped, if the limit allows.
+    pub(super) fn begin_open_page(&self) -> Option<Arc<()>> {
+        Some(self.open_pages.clone()).filter(|pages| Arc::strong_count(pages) <= OPEN_PAGES_MAX + 1)
     }
 
     /// Returns the watcher that closes the connection if its client stops reading.
@@ -349,6 +359,23 @@ mod tests {
         );
         tokio::time::advance(REFUSAL_INTERVAL).await;
         assert_eq!(slots.shortage(), None);
+    }
+
+    #[tokio::test]
+    async fn unidentified_caller_gets_few_pages_until_it_has_read_them() {
+        use http_body_util::BodyExt;
+        let slot = take(&Slots::new(1));
+        let mut unsent = Vec::new();
+        while let Some(counted) = slot.begin_open_page() {
+            unsent.push(
+                super::super::unread::holding("page".into(), counted)
+                    .frame()
+                    .await,
+            );
+        }
+        assert_eq!(unsent.len(), OPEN_PAGES_MAX);
+        unsent.pop();
+        assert!(slot.begin_open_page().is_some());
     }
 
     #[test]

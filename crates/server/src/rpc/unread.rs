@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use axum::body::Body;
 use bytes::Bytes;
+use http_body_util::BodyExt;
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -92,6 +93,20 @@ impl AsRef<[u8]> for Unsent {
     }
 }
 
+/// Keeps `token` until all bytes of `body` are sent. The connection drops the body itself earlier.
+pub(super) fn holding(body: Body, token: Arc<()>) -> Body {
+    Body::new(body.map_frame(move |frame| hold(frame, token.clone())))
+}
+
+fn hold(frame: Frame<Bytes>, token: Arc<()>) -> Frame<Bytes> {
+    frame.map_data(|bytes| {
+        Bytes::from_owner(Unsent {
+            bytes,
+            _token: token,
+        })
+    })
+}
+
 impl HttpBody for Watched {
     type Data = Bytes;
     type Error = axum::Error;
@@ -106,13 +121,7 @@ impl HttpBody for Watched {
         };
         let token = self.shared.token.lock().clone();
         self.token = Some(token.clone());
-        let hold = |bytes| {
-            Bytes::from_owner(Unsent {
-                bytes,
-                _token: token,
-            })
-        };
-        Poll::Ready(Some(frame.map(|frame| frame.map_data(hold))))
+        Poll::Ready(Some(frame.map(|frame| hold(frame, token))))
     }
 
     fn is_end_stream(&self) -> bool {
@@ -127,7 +136,6 @@ impl HttpBody for Watched {
 #[cfg(test)]
 mod tests {
     use futures::{FutureExt, stream};
-    use http_body_util::BodyExt;
 
     use super::*;
 

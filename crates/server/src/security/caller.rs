@@ -3,15 +3,18 @@
 //! A node that forwards a TiKV call names the original caller in a header, and the receiving store
 //! checks the call against that caller's permissions. All other calls are checked before they are
 //! forwarded.
+//!
+//! A request with a token has a caller of its own, the token's *holder*. One connection may carry the
+//! tokens of many users, as that of a proxy does.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use prometheus::IntCounter;
 use slog::{Logger, info, warn};
-use strata_access::{Denied, Permissions, check_user_name, user_name, uses_last_name};
+use strata_access::{Denied, Permissions, TokenHash, check_user_name, user_name, uses_last_name};
 use strata_control::Cluster;
 use strata_net::Security;
 use strata_proto::stratapb::{CommonNames, Role, StoreAccess};
@@ -21,7 +24,8 @@ use tonic::{Extensions, Status};
 
 use super::actions::Actions;
 use super::recent::{HighestRole, RecentCallers, Usage};
-use super::rules::{is_key_call, is_optional_call, must_keep_role, need_of};
+use super::rules::{is_client_call, is_key_call, is_optional_call, must_keep_role, need_of};
+use super::token::user_now;
 use crate::metrics::SlowRate;
 use crate::protocol;
 use crate::warning_limit::WarningLimit;
@@ -35,6 +39,9 @@ pub(crate) static FORWARDED_HOST: HeaderName = HeaderName::from_static("tikv-for
 static CALLER_HEADER: HeaderName = HeaderName::from_static("strata-caller");
 /// Maximum number of certificates with several common names that a node reports.
 const AMBIGUOUS_MAX: usize = 8;
+/// How often the token of a lasting request is checked again. An ordinary write ends before that, so a
+/// revocation leaves no doubt about its outcome.
+const TOKEN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 const REJECTED: &str =
     "the cluster rejects this node, so it serves only /healthz, /readyz and /metrics: see its log";
@@ -114,6 +121,7 @@ impl Callers {
             usage,
             kept_role: HighestRole::default(),
             permissions: Mutex::default(),
+            last_token: Mutex::default(),
         }
     }
 
@@ -173,6 +181,8 @@ pub struct Caller {
     kept_role: HighestRole,
     /// The caller's permissions, cached from the last lookup in the access policy.
     permissions: Mutex<Option<Arc<Permissions>>>,
+    /// The last valid token on this connection, and its holder.
+    last_token: Mutex<Option<(TokenHash, Arc<Caller>)>>,
 }
 
 impl Drop for Caller {
@@ -230,6 +240,60 @@ impl Caller {
             Arc::new(Permissions::new(policy, name))
         };
         known.get_or_insert_with(look_up).clone()
+    }
+
+    /// Returns whether pages may show this caller any key.
+    pub fn sees_all_keys(&self) -> bool {
+        self.permissions().has_role(Role::Admin)
+    }
+
+    /// Returns the holder of a token that has arrived on this caller's connection.
+    ///
+    /// # Errors
+    /// The token is not valid, or would give the connection more than its user's rights.
+    pub(crate) fn holder_of(
+        &self,
+        token: &TokenHash,
+        is_restricted: bool,
+    ) -> Result<Arc<Caller>, &'static str> {
+        let policy = self.callers.cluster.access();
+        let name = user_now(&policy, token, is_restricted)?;
+        let mut last = self.last_token.lock();
+        last.take_if(|(_, holder)| holder.name != name);
+        let holder = last.take().map_or_else(
+            || {
+                let usage = self.callers.recent.connect(name, Instant::now());
+                Arc::new(self.callers.caller(name.to_owned(), self.address, usage))
+            },
+            |(_, holder)| holder,
+        );
+        *last = Some((*token, holder.clone()));
+        Ok(holder)
+    }
+
+    /// Completes with the reason once [`Caller::holder_of`] refuses a token.
+    pub(crate) async fn lose_token(
+        self: Arc<Self>,
+        token: TokenHash,
+        is_restricted: bool,
+    ) -> &'static str {
+        loop {
+            tokio::time::sleep(TOKEN_CHECK_INTERVAL).await;
+            if let Err(reason) = user_now(&self.callers.cluster.access(), &token, is_restricted) {
+                return reason;
+            }
+        }
+    }
+
+    /// Completes when a change of the policy finds that the last token on this restricted connection
+    /// is no longer valid.
+    pub(crate) async fn lose_last_token(&self) {
+        let is_lost = |cluster: &Cluster| {
+            let token = self.last_token.lock().as_ref().map(|(token, _)| *token);
+            token.is_some_and(|token| user_now(&cluster.access(), &token, true).is_err())
+        };
+        self.callers.cluster.wait_until(is_lost).await;
+        self.last_token.lock().take();
     }
 
     /// Counts and logs a refusal, and returns its message.
@@ -338,6 +402,11 @@ impl Caller {
         path: &str,
         headers: &http::HeaderMap,
     ) -> Result<Arc<Caller>, String> {
+        if let Err(denied) = self.permissions().admit_client_calls()
+            && is_client_call(path)
+        {
+            return Err(self.refuse(path, &denied));
+        }
         let original = headers.get(&CALLER_HEADER);
         let is_forwarded = original.is_some() || headers.contains_key(&FORWARDED_HEADER);
         match if is_forwarded { Some(Role::Node) } else { need } {

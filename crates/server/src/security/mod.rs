@@ -2,16 +2,20 @@
 //!
 //! * A TLS connection with a client certificate may send any request. While access control is
 //!   enabled, `caller` checks each request against the `rules`.
-//! * A TLS connection without a client certificate can read only the probe and metrics pages.
+//! * A TLS connection without a client certificate can use only the probes, the metrics and the login
+//!   form.
 //! * A plaintext connection is allowed if the node has no certificates, or while the cluster is
 //!   migrating to TLS. It may then send any request, as an unknown user. In all other cases, it
 //!   gets an error that says to use TLS.
+//!
+//! An HTTP request with a `token` is served as that of the token's user instead.
 
 pub(crate) mod actions;
 mod caller;
 mod monitor;
 mod recent;
 pub(crate) mod rules;
+pub mod token;
 
 use std::io;
 use std::sync::Arc;
@@ -31,7 +35,7 @@ pub use caller::Caller;
 pub use caller::Callers;
 pub(crate) use caller::{FORWARDED, FORWARDED_HOST};
 pub use monitor::CertificateMonitor;
-use rules::OPEN_PAGES;
+use rules::is_open;
 
 /// Loads the node's certificates, if any are configured.
 ///
@@ -51,7 +55,7 @@ pub fn open(
         key: config.key_path.clone().into(),
     };
     let logger = logger.clone();
-    let credentials = Credentials::read(files, move |change| match change {
+    let mut credentials = Credentials::read(files, move |change| match change {
         Ok(()) => info!(logger, "reloaded the TLS certificates"),
         Err(error) => warn!(logger, "keeping the previous TLS certificates"; "reason" => %error),
     })
@@ -60,6 +64,15 @@ pub fn open(
             "{error}; check security.ca-path, security.cert-path and security.key-path"
         ))
     })?;
+    if !config.public_cert_path.is_empty() {
+        let (certificate, key) = (&config.public_cert_path, &config.public_key_path);
+        let added = credentials.with_public(certificate.into(), key.into());
+        credentials = added.map_err(|error| {
+            NodeError::Refused(format!(
+                "{error}; check security.public-cert-path and security.public-key-path"
+            ))
+        })?;
+    }
     Ok(Some(Arc::new(Security {
         credentials: credentials.serving_at(advertised),
         allow_plaintext: config.transition == Switch::On,
@@ -120,7 +133,7 @@ pub(crate) async fn admit(
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Access {
     All,
-    /// The connection may read only the [`OPEN_PAGES`].
+    /// The connection may use only the pages that are [open](is_open).
     Pages,
     Nothing,
 }
@@ -132,7 +145,8 @@ impl Access {
             Access::All => None,
             Access::Pages => Some(
                 "without a client certificate, this node serves only /healthz, /readyz and \
-                 /metrics; connect with a certificate signed by the cluster's CA",
+                 /metrics; connect with a certificate signed by the cluster's CA, or, for pages and \
+                 /api, send a token as `Authorization: Bearer` or open /login",
             ),
             Access::Nothing => Some(strata_proto::refusal::ONLY_TLS),
         }
@@ -141,7 +155,7 @@ impl Access {
     /// Returns an error response if the connection may not make this request.
     pub(crate) fn refuse<B>(self, request: &http::Request<B>) -> Option<http::Response<CallBody>> {
         let limit = self.limit()?;
-        if self == Access::Pages && OPEN_PAGES.contains(&request.uri().path()) {
+        if self == Access::Pages && is_open(request.uri().path()) {
             return None;
         }
         if protocol::has_grpc_type(request) {
@@ -174,7 +188,7 @@ mod tests {
             access.refuse(&request).map(|refusal| refusal.status())
         };
         let (forbidden, ok) = (http::StatusCode::FORBIDDEN, http::StatusCode::OK);
-        for page in OPEN_PAGES {
+        for page in rules::OPEN_PAGES {
             assert_eq!(status(Access::Pages, page, None), None);
             assert_eq!(status(Access::Nothing, page, None), Some(forbidden));
         }

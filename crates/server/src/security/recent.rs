@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI32, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -18,21 +18,21 @@ const NAMES_MAX: usize = 4096;
 /// Maximum number of names in a report.
 const REPORTED_MAX: usize = 256;
 
-/// The highest role that any of the recorded calls has required.
+/// The highest role that any of the recorded calls has required, as its rank plus one.
 #[derive(Default)]
-pub(super) struct HighestRole(AtomicI32);
+pub(super) struct HighestRole(AtomicUsize);
 
 impl HighestRole {
     pub(super) fn raise(&self, role: Role) {
         // Write only if the role increases, so that concurrent calls do not contend for the cache
         // line.
-        if self.get() < Some(role) {
-            self.0.fetch_max(role as i32 + 1, Ordering::SeqCst);
+        if self.0.load(Ordering::SeqCst) <= role.rank() {
+            self.0.fetch_max(role.rank() + 1, Ordering::SeqCst);
         }
     }
 
     pub(super) fn get(&self) -> Option<Role> {
-        Role::try_from(self.0.load(Ordering::SeqCst) - 1).ok()
+        Some(Role::RANKED[self.0.load(Ordering::SeqCst).checked_sub(1)?])
     }
 }
 
@@ -101,7 +101,7 @@ impl RecentCallers {
             let reason = match find_user(policy, name) {
                 None if name.is_empty() => "has no certificate with a valid name".to_owned(),
                 None => format!("is not a user, and needs the role {role}"),
-                Some(user) if user.role() < needed => format!("needs the role {role}"),
+                Some(user) if !user.role().includes(needed) => format!("needs the role {role}"),
                 Some(user) if user.role() == Role::Client && user.grants.is_empty() => {
                     "has no grant".to_owned()
                 }

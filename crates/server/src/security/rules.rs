@@ -9,22 +9,29 @@ pub type Need = Option<Role>;
 
 const ANYONE: Need = None;
 const CLIENT: Need = Some(Role::Client);
+const VIEWER: Need = Some(Role::Viewer);
 const ADMIN: Need = Some(Role::Admin);
 
-/// The pages that need no certificate.
+/// The pages for probes and monitoring, which need no certificate.
 pub(super) const OPEN_PAGES: [&str; 3] = ["/healthz", "/readyz", "/metrics"];
+/// What a browser needs in order to log in.
+const LOGIN_PAGES: [&str; 2] = ["/login", "/page.css"];
 
-/// The rules of the HTTP routes. A segment in braces matches any segment.
+/// The rules of the HTTP routes. A segment in braces matches any segment. A viewer's routes take only
+/// `GET`, and their handlers show keys only if the caller [sees all](super::Caller::sees_all_keys).
 #[rustfmt::skip]
 pub const PAGES: &[(Need, &[&str])] = &[
     (ANYONE, &OPEN_PAGES),
+    (ANYONE, &LOGIN_PAGES),
     (CLIENT, &["/pd/api/v1/members", "/pd/api/v1/version", "/pd/api/v1/health"]),
+    (VIEWER, &[
+        "/", "/nodes/{id}", "/regions/{id}", "/find", "/page.js", "/why", "/status", "/slow",
+    ]),
     (ADMIN, &[
-        "/", "/nodes/{id}", "/regions/{id}", "/find", "/page.css", "/page.js", "/why", "/status",
         "/debug/regions", "/debug/regions/{id}", "/config", "/pd/api/v1/regions",
         "/pd/api/v1/stores", "/pd/api/v1/config", "/pd/api/v2/keyspaces",
         "/pd/api/v2/keyspaces/{name}", "/pd/api/v2/keyspaces/id/{id}",
-        "/pd/api/v2/keyspaces/{name}/state", "/slow",
+        "/pd/api/v2/keyspaces/{name}/state",
     ]),
 ];
 
@@ -36,6 +43,16 @@ pub(crate) fn need_of(path: &str) -> Option<Need> {
         let rule = rules.find(|(_, routes)| routes.iter().any(|route| matches(route, path)));
         rule.map(|(need, _)| *need)
     })
+}
+
+/// Returns whether a page needs neither a certificate nor a token.
+pub(super) fn is_open(path: &str) -> bool {
+    OPEN_PAGES.contains(&path) || LOGIN_PAGES.contains(&path)
+}
+
+/// Returns whether a path is a call that clients may make, but viewers may not.
+pub(super) fn is_client_call(path: &str) -> bool {
+    rpc::find(path).is_some_and(|rpc| matches!(rpc.callers, Callers::Client | Callers::Keys))
 }
 
 /// Returns whether the handler of a path checks the role and the keys itself.
@@ -55,7 +72,7 @@ pub(super) fn must_keep_role(path: &str, role: Role) -> bool {
     let is_unchecked_stream = |rpc: &rpc::Rpc| {
         rpc.callers == Callers::Client && (rpc.streams_requests || rpc.streams_responses)
     };
-    role > Role::Client || rpc::find(path).is_some_and(is_unchecked_stream)
+    role != Role::Client || rpc::find(path).is_some_and(is_unchecked_stream)
 }
 
 fn matches(route: &str, path: &str) -> bool {
@@ -92,7 +109,7 @@ mod tests {
 
     #[test]
     fn bad_input_path_that_only_resembles_a_known_path_has_no_rule() {
-        assert_eq!(need_of("/nodes/7"), Some(ADMIN));
+        assert_eq!(need_of("/nodes/7"), Some(VIEWER));
         for path in [
             "",
             "/healthz/",

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt};
-use strata_control::{CallError, Control, Leader, LeaderAt, Origin, calls};
+use strata_access::check_level;
+use strata_control::{CallError, Cluster, Control, Leader, LeaderAt, Origin, calls};
 use strata_proto::pdpb::RegionHeartbeatRequest;
 use strata_proto::rpc;
 use strata_proto::stratapb::strata_client::StrataClient;
@@ -17,7 +18,7 @@ use strata_raftstore::{
 };
 use strata_storage::VerifyError;
 use tokio::sync::{broadcast, mpsc};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::codegen::BoxStream;
 use tonic::transport::Channel;
@@ -41,6 +42,8 @@ use crate::tikv::leaders::Leaders;
 const BATCHES_IN_STREAM: usize = 4;
 /// Maximum number of reports in one message to a watcher.
 const REPORTS_IN_MESSAGE: usize = 1000;
+/// How long a change of the policy waits for the cluster level, which rises just after a bootstrap.
+const LEVEL_TIME: Duration = Duration::from_secs(3);
 
 /// Serves `Strata`.
 #[derive(Clone)]
@@ -155,6 +158,7 @@ impl ToolService {
             rpc::tools::History => history,
             rpc::tools::Eras => eras,
             rpc::tools::Restores => restores,
+            rpc::tools::Backups => backups,
             rpc::tools::Usage => usage,
             rpc::tools::ChangeAccess => change_access,
             rpc::tools::ChangeKeyspace => change_keyspace,
@@ -300,6 +304,22 @@ impl ToolService {
         Ok(response)
     }
 
+    async fn backups(
+        &self,
+        request: Request<BackupsRequest>,
+        time: Duration,
+    ) -> RpcResult<BackupList> {
+        let caller = Caller::of(request.extensions())?.clone();
+        let mut response = serve(&self.control, request, calls::Backups, time).await?;
+        if !caller.sees_all_keys() {
+            // A blocker may name a locked key.
+            let backups = response.get_mut().backups.iter_mut();
+            (backups.flat_map(|backup| &mut backup.report))
+                .for_each(|report| report.blocker.clear());
+        }
+        Ok(response)
+    }
+
     async fn usage(
         &self,
         request: Request<UsageRequest>,
@@ -321,7 +341,7 @@ impl ToolService {
         time: Duration,
     ) -> RpcResult<ChangeAccessResponse> {
         let caller = Caller::of(request.extensions())?.clone();
-        let mut change = None;
+        let (mut change, started) = (None, Instant::now());
         if origin(request.metadata()) == Origin::Direct {
             let message = request.get_mut();
             if let None | Some(change_access_request::Change::PutKeyspace(_)) = message.change {
@@ -334,7 +354,16 @@ impl ToolService {
             message.caller_names = caller.common_names().cloned();
             change = message.change.clone();
         }
-        let response = serve(&self.control, request, calls::ChangeAccess, time).await?;
+        // The leader checks the level too, but one of an older version cannot explain its refusal.
+        if let Some(change) = &change {
+            let cluster = self.control.cluster();
+            let check = |cluster: &Cluster| check_level(change, cluster.decisions().level);
+            let raised = cluster.wait_until(|cluster| check(cluster).is_ok());
+            let _ = timeout(LEVEL_TIME.min(time / 2), raised).await;
+            check(cluster).map_err(Status::invalid_argument)?;
+        }
+        let left = time.saturating_sub(started.elapsed());
+        let response = serve(&self.control, request, calls::ChangeAccess, left).await?;
         if let Some(change) = change.filter(|_| !response.get_ref().is_unchanged) {
             caller.record(&format!(
                 "changed the access policy: {}",

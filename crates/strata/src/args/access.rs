@@ -1,9 +1,11 @@
-//! Arguments of `strata user`, `strata auth` and `strata keyspace`.
+//! Arguments of `strata user`, `strata token`, `strata auth` and `strata keyspace`.
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{ArgGroup, Args, Subcommand};
-use strata_access::{KEYSPACE_ID_MAX, check_keyspace_name, check_user_name};
+use strata_access::{KEYSPACE_ID_MAX, check_keyspace_name, check_user_name, role_name};
 use strata_proto::stratapb::Role;
+
+use super::units;
 
 fn user_name(word: &str) -> Result<String, String> {
     check_user_name(word).map(|()| word.to_owned())
@@ -14,10 +16,9 @@ pub fn keyspace_name(word: &str) -> Result<String, String> {
 }
 
 fn role() -> impl TypedValueParser<Value = Role> {
-    PossibleValuesParser::new(["client", "admin", "node"]).map(|word| match word.as_str() {
-        "admin" => Role::Admin,
-        "node" => Role::Node,
-        _ => Role::Client,
+    PossibleValuesParser::new(Role::RANKED.map(role_name)).map(|word| {
+        let mut roles = Role::RANKED.into_iter();
+        (roles.find(|role| role_name(*role) == word)).expect("only a role's name is possible")
     })
 }
 
@@ -32,21 +33,23 @@ A cluster that began without TLS enforces roles and grants only after `strata au
 pub enum UserCommand {
     /// Add a user.
     ///
-    /// A client may use only the keys of its grants. An admin may use all keys and manage the
-    /// cluster. A node may also act as a store.
+    /// A client may use only the keys of its grants. A viewer may see the cluster's health, and
+    /// changes nothing. An admin may use all keys and manage the cluster. A node may also act as a
+    /// store.
     #[command(after_help = "Examples:
   strata user add shop
+  strata user add support --role viewer
   strata user add alice --role admin
   strata user add node-1 --role node")]
     Add {
-        /// Name in the user's certificate.
+        /// User name; a certificate for the user must have it.
         #[arg(value_parser = user_name)]
         name: String,
         /// What the user may do.
         #[arg(long, default_value = "client", value_parser = role())]
         role: Role,
     },
-    /// Remove a user and its grants; exit with code 1 if it does not exist.
+    /// Remove a user with its grants and tokens; exit with code 1 if it does not exist.
     #[command(after_help = "Examples:
   strata user remove shop")]
     Remove {
@@ -98,6 +101,41 @@ pub struct GrantArgs {
     /// Select the raw and transactional keys of this API v2 keyspace.
     #[arg(long, value_parser = keyspace_name)]
     pub keyspace: Option<String>,
+}
+
+#[derive(Debug, Subcommand)]
+#[command(after_help = "Examples:
+  strata token create shop
+  strata token list
+
+A token proves a user's name to the HTTP API, as `Authorization: Bearer TOKEN`, and to the login
+form of the pages. TiKV's clients and this command line use certificates.")]
+pub enum TokenCommand {
+    /// Print a new token for a user. The cluster stores only its hash, and cannot show it again.
+    #[command(after_help = "Examples:
+  strata token create shop > shop.token
+  strata token create support --ttl 30d")]
+    Create {
+        /// User name.
+        #[arg(value_parser = user_name)]
+        user: String,
+        /// Time until the token expires, in seconds or with a unit; by default, it never does.
+        #[arg(long, value_name = "DURATION", value_parser = units::seconds(1..=u32::MAX.into()))]
+        ttl: Option<u64>,
+    },
+    /// List the IDs of all tokens, with their users and expiry.
+    #[command(after_help = "Examples:
+  strata token list
+  strata token list --format json")]
+    #[command(alias = "ls")]
+    List,
+    /// Revoke a token, and end its watches and waits; exit with code 1 if it does not exist.
+    #[command(after_help = "Examples:
+  strata token revoke 5f1c09a7e3b2d864")]
+    Revoke {
+        /// ID from `strata token list`, or the token itself.
+        id: String,
+    },
 }
 
 #[derive(Debug, Subcommand)]

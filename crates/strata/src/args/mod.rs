@@ -22,7 +22,9 @@ mod usage;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use std::path::PathBuf;
 
-pub use access::{AuthCommand, GrantArgs, KeyspaceCommand, UserCommand, keyspace_name};
+pub use access::{
+    AuthCommand, GrantArgs, KeyspaceCommand, TokenCommand, UserCommand, keyspace_name,
+};
 pub use backup::{BackupCommand, FollowArgs, RestoreArgs, S3Args, ScopeArgs, UndoArgs, backup_id};
 pub use bench::{BenchCommand, LoadArgs};
 pub use bulk::{CsvColumns, Dialect, ExportArgs, ImportArgs, Rows};
@@ -207,6 +209,9 @@ pub enum Command {
     /// Manage users and the keys that they may use.
     #[command(subcommand)]
     User(UserCommand),
+    /// Manage the tokens with which users reach the HTTP API and the pages.
+    #[command(subcommand)]
+    Token(TokenCommand),
     /// Enable, disable or inspect access control.
     #[command(subcommand)]
     Auth(AuthCommand),

@@ -34,6 +34,8 @@ async fn following_the_security_guide_isolates_two_applications_without_downtime
     assert_eq!(allowed("billing", "kv get shop/before"), "cart\n");
 
     recipe.follow(&cluster, "Enable access control");
+    recipe.follow(&cluster, "Tokens");
+    recipe.follow(&cluster, "Open the status page");
     recipe.follow(&cluster, "Renew certificates");
     for id in cluster.ids() {
         eventually_sync("a reload", || {

@@ -2,7 +2,7 @@
 
 use strata_tests::strata;
 
-use super::recipe::{Recipe, block};
+use super::recipe::Recipe;
 
 #[test]
 fn renewal_keeps_the_name_hosts_and_key_and_ends_with_the_ca() {
@@ -91,7 +91,7 @@ async fn file_for_browsers_opens_the_status_page() {
     let recipe = Recipe::from_guide();
     let mut cluster = recipe.start(1);
     cluster.wait_ready().await;
-    let export = block("Open the status page", "sh").trim_end();
+    let export = "openssl pkcs12 -export -in admin.pem -inkey admin.key -out admin.p12";
     recipe.shell(&format!("{export} -passout pass:secret"));
     let status = recipe.shell(&format!(
         "curl -sS -m 60 -o page -w '%{{http_code}}' --cacert ca.pem --cert-type P12 --cert admin.p12:secret https://{}/",

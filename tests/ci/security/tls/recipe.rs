@@ -67,10 +67,10 @@ impl Recipe {
     }
 
     /// Runs the commands of one section of the guide against a cluster. The environment variables
-    /// that the section "Add users" exports are also set for later sections, as they would be in an
+    /// that the section "Enable access control" exports are set for every section, as they would be in an
     /// operator's shell.
     pub fn follow(&self, cluster: &Cluster, heading: &str) {
-        let users = block("Add users", "sh");
+        let users = block("Enable access control", "sh");
         let export = users.lines().find(|line| line.starts_with("export "));
         self.with_only_strata(&format!(
             "export STRATA_ENDPOINTS={}\n{}\n{}",

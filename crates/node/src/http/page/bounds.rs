@@ -5,6 +5,8 @@ use strata_diagnosis::key_names::KeyNames;
 use strata_keys::text::abbreviated;
 use strata_keys::{Mode, memcomparable, split_keyspace};
 
+use super::Sight;
+
 /// Splits a region boundary in API v2 into its kind (raw or transactional), its keyspace ID and its
 /// user key. Returns `None` for a boundary in API v1.
 ///
@@ -17,7 +19,10 @@ fn in_keyspace(boundary: &[u8]) -> Option<(Mode, u32, Vec<u8>)> {
 }
 
 /// Returns a phrase such as "raw keys of keyspace shop from `a` up to `m`".
-pub(super) fn describe(start: &[u8], end: &[u8], names: &KeyNames) -> Html {
+pub(super) fn describe(start: &[u8], end: &[u8], names: &KeyNames, sight: Sight) -> Html {
+    if !sight.has_keys() {
+        return html! { "(hidden)" };
+    }
     let (first, last) = (in_keyspace(start), in_keyspace(end));
     if let (Some((mode, id, from)), Some((last_mode, last_id, to))) = (&first, &last)
         && mode == last_mode
@@ -80,7 +85,7 @@ mod tests {
                 "" => Vec::new(),
                 key => memcomparable::encode(key.as_bytes()),
             });
-            let text = describe(&start, &end, &names).into_string();
+            let text = describe(&start, &end, &names, Sight::AllKeys).into_string();
             let text = text.replace("<code>", "[").replace("</code>", "]");
             assert_eq!(text, expected);
         }

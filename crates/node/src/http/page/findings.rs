@@ -4,11 +4,11 @@ use maud::{Html, html};
 use strata_diagnosis::findings::{Finding, Kind};
 use strata_raftstore::SYSTEM_REGION_ID;
 
-use super::{lasting, prose, when};
+use super::{Sight, lasting, prose, when};
 
 /// Lists all findings, or those of one node. The reader should act on the first, so the others show
 /// only their causes until they are opened.
-pub(super) fn list(found: &[Finding], store_id: Option<u64>, at_ms: u64) -> Html {
+pub(super) fn list(found: &[Finding], store_id: Option<u64>, at_ms: u64, sight: Sight) -> Html {
     let is_outage = found.iter().any(|one| one.kind == Kind::NoMajority);
     let is_shown = |one: &&Finding| store_id.is_none() || one.store_id == store_id;
     html! {
@@ -17,7 +17,9 @@ pub(super) fn list(found: &[Finding], store_id: Option<u64>, at_ms: u64) -> Html
             // opened expanded, even if its position in the list changes.
             @let id = format!("{}-{}", finding.kind.name(), finding.store_id.unwrap_or(0));
             details.finding.bad[finding.kind.stops_clients()] id=(id) open[place == 0] {
-                summary { (finding.cause) }
+                summary {
+                    (sight.other_cause(finding.kind, finding.store_id).as_ref().unwrap_or(&finding.cause))
+                }
                 (explain(finding, &id, is_outage, at_ms))
             }
         }
@@ -95,13 +97,13 @@ mod tests {
         ];
         for store_id in [None, Some(2)] {
             let says_so = |found| {
-                list(found, store_id, 0)
+                list(found, store_id, 0, Sight::AllKeys)
                     .into_string()
                     .contains("fault tolerance")
             };
             assert!(!says_so(&found) && says_so(&found[1..]));
         }
-        let page = list(&found, None, 0).into_string();
+        let page = list(&found, None, 0, Sight::AllKeys).into_string();
         assert_eq!(page.matches(" open>").count(), 1, "{page}");
         assert!(page.contains("<code>strata store drain</code>"), "{page}");
         assert!(!page.contains('`'), "{page}");
@@ -110,7 +112,13 @@ mod tests {
     #[test]
     fn region_1_is_linked_only_if_it_is_counted() {
         let links = |regions| {
-            let page = list(&[finding(Kind::NoMajority, None, regions)], None, 0).into_string();
+            let page = list(
+                &[finding(Kind::NoMajority, None, regions)],
+                None,
+                0,
+                Sight::AllKeys,
+            )
+            .into_string();
             page.matches("\"regions/").count()
         };
         assert_eq!([links(&[1, 2, 3]), links(&[1]), links(&[2, 3])], [2, 1, 2]);

@@ -1,7 +1,8 @@
 //! Read-only web pages for the cluster, a node and a region.
 //!
 //! The [`overview`](crate::overview) module renders the cluster page once a second, and each
-//! request gets a copy of that page. The other pages are rendered on request from in-memory state.
+//! request gets a copy of that page. A viewer's cluster page, which has no keys, and all other pages are
+//! rendered on request from in-memory state.
 //! A region with no local replica is looked up at the scheduler, with a timeout of one second.
 
 mod backups;
@@ -10,6 +11,7 @@ mod cluster;
 mod events;
 mod findings;
 mod keys;
+pub(super) mod login;
 mod region;
 mod scheduling;
 mod search;
@@ -24,6 +26,7 @@ use strata_diagnosis::findings::lasting;
 
 use strata_gateway::html::{Root, document, prose, response, when};
 
+use super::Sight;
 use super::plot::short;
 
 pub(crate) use cluster::render;
@@ -64,6 +67,11 @@ fn note(root: Root, code: StatusCode, title: &str, text: &str) -> Response {
 /// Fills a section for which the scheduler has sent no current data.
 fn unknown() -> Html {
     html! { p.quiet { "Not known: there is no current report from the scheduler." } }
+}
+
+/// Fills a section that a viewer may not see.
+fn hidden() -> Html {
+    html! { p.quiet { "This names keys, so only administrators see it." } }
 }
 
 fn ms(micros: u64) -> String {

@@ -18,7 +18,7 @@ use tonic::Request;
 use tonic::metadata::MetadataValue;
 
 use super::bounds::describe;
-use super::{Root, frame, ms, note, response};
+use super::{Root, Sight, frame, ms, note, response};
 use crate::http::{HttpState, Shared};
 use strata_server::CallSample;
 
@@ -64,7 +64,11 @@ pub(super) fn invalid_id(root: Root) -> Response {
 }
 
 /// Serves `GET /regions/ID`.
-pub(in crate::http) async fn region(Extracted(state): Shared, Path(id): Path<String>) -> Response {
+pub(in crate::http) async fn region(
+    Extracted(state): Shared,
+    Path(id): Path<String>,
+    sight: Sight,
+) -> Response {
     let Ok(id) = id.parse::<u64>() else {
         return invalid_id(Root::Above);
     };
@@ -94,7 +98,7 @@ pub(in crate::http) async fn region(Extracted(state): Shared, Path(id): Path<Str
     let title = format!("Region {id}");
     let content = html! {
         h1 { (title) }
-        (of_region(&state, &region, leader.as_ref()))
+        (of_region(&state, &region, leader.as_ref(), sight))
         @if let Some(found) = &here { (replica(found)) }
         h2 { "Request latency" }
         (calls(&state.metrics.samples_of(id)))
@@ -104,11 +108,11 @@ pub(in crate::http) async fn region(Extracted(state): Shared, Path(id): Path<Str
     response(StatusCode::OK, frame(Root::Above, &title, content))
 }
 
-fn of_region(state: &Arc<HttpState>, region: &Region, leader: Option<&Peer>) -> Html {
+fn of_region(state: &Arc<HttpState>, region: &Region, leader: Option<&Peer>, sight: Sight) -> Html {
     let names = &state.overview.evaluation().key_names;
     html! {
         dl {
-            dt { "Holds" } dd { (describe(&region.start_key, &region.end_key, names)) }
+            dt { "Holds" } dd { (describe(&region.start_key, &region.end_key, names, sight)) }
             dt { "Leader" }
             dd { @match leader { Some(leader) => { "node " (leader.store_id) } None => "unknown to this node" } }
             dt { "Replicas" }

@@ -13,7 +13,7 @@ use strata_proto::pdpb::GetRegionRequest;
 use tonic::Request;
 
 use super::region::{invalid_id, look_up};
-use super::{Root, frame, note, response};
+use super::{Root, Sight, frame, note, response};
 use crate::http::{HttpState, Shared};
 
 /// Maximum length of a search term. Keys may be up to 8 KiB.
@@ -38,6 +38,7 @@ pub(in crate::http) struct Search {
 pub(in crate::http) async fn find(
     Extracted(state): Shared,
     Query(search): Query<Search>,
+    sight: Sight,
 ) -> Response {
     let word = search.q.clone().unwrap_or(search.word);
     if word.len() > WORD_BYTES_MAX {
@@ -49,7 +50,10 @@ pub(in crate::http) async fn find(
         );
     }
     if search.q.is_some() {
-        return find_anything(&state, &word);
+        return find_anything(&state, &word, sight);
+    }
+    if !sight.has_keys() {
+        return refuse_lookup();
     }
     let to = |id: u64| Redirect::to(&format!("regions/{id}")).into_response();
     let key = match search.by.as_str() {
@@ -108,9 +112,16 @@ pub(in crate::http) async fn find(
     }
 }
 
+/// Repeated lookups would reveal the bounds of a region, byte by byte.
+fn refuse_lookup() -> Response {
+    let title = "Only administrators can find a key's region.";
+    let advice = "Search for a node or a region, such as `node 1` or `region 2`.";
+    note(Root::Here, StatusCode::FORBIDDEN, title, advice)
+}
+
 /// Serves a search from the field at the top of the status page. Redirects to a node's or a
 /// region's page if `text` names one, and otherwise treats `text` as a key or a prefix.
-fn find_anything(state: &HttpState, text: &str) -> Response {
+fn find_anything(state: &HttpState, text: &str, sight: Sight) -> Response {
     let id_after = |word| text.strip_prefix(word)?.trim().parse::<u64>().ok();
     let (known, _) = state.overview.state();
     let at_address = known.nodes.iter().find(|(_, node)| node.address == text);
@@ -128,6 +139,9 @@ fn find_anything(state: &HttpState, text: &str) -> Response {
     // A proxy may block the key browser. An empty search therefore always leads to the form below.
     if has_browser && !text.is_empty() {
         return Redirect::to(&browser_search_link(text)).into_response();
+    }
+    if !sight.has_keys() {
+        return refuse_lookup();
     }
     let title = "Find a key's region";
     let content = html! {

@@ -9,14 +9,14 @@ use strata_keys::text::abbreviated;
 use strata_proto::stratapb::SlowRequest;
 use strata_raftstore::SLOW;
 
-use super::when;
+use super::{Sight, when};
 use crate::overview::State;
 
 /// Maximum number of requests in the table.
 const REQUESTS_SHOWN: usize = 15;
 
 /// Renders the section. It includes the last requests that an unresponsive node reported.
-pub(super) fn section(state: &State, now: Duration) -> Html {
+pub(super) fn section(state: &State, now: Duration, sight: Sight) -> Html {
     let (mut requests, mut missing) = (Vec::new(), Vec::new());
     for (id, known) in &state.nodes {
         let lists = known.summary.iter().flat_map(|summary| &summary.slow);
@@ -45,7 +45,7 @@ pub(super) fn section(state: &State, now: Duration) -> Html {
                         @for name in ["Call", "Key", "Caller", "Longest stage"] { th.text scope="col" { (name) } }
                     }
                 }
-                tbody { @for (id, request) in requests { (row(id, request, &state.key_names)) } }
+                tbody { @for (id, request) in requests { (row(id, request, &state.key_names, sight)) } }
             }
             p.quiet { code { "strata slow" } " lists more requests, with all their stages." }
         }
@@ -53,7 +53,7 @@ pub(super) fn section(state: &State, now: Duration) -> Html {
     }
 }
 
-fn row(store_id: u64, request: &SlowRequest, names: &KeyNames) -> Html {
+fn row(store_id: u64, request: &SlowRequest, names: &KeyNames, sight: Sight) -> Html {
     let key = abbreviated(&request.key);
     html! {
         tr {
@@ -62,8 +62,10 @@ fn row(store_id: u64, request: &SlowRequest, names: &KeyNames) -> Html {
             td data-name="Node" { a href=(format!("nodes/{store_id}")) { (store_id) } }
             td.key data-name="Call" { (request.call) ", " (request.outcome) }
             td.key data-name="Key" {
-                (key)
-                @if request.is_key_truncated && !key.contains('…') { "…" }
+                @if sight.has_keys() {
+                    (key)
+                    @if request.is_key_truncated && !key.contains('…') { "…" }
+                } @else { "(hidden)" }
                 @if request.keys > 1 { " and " (request.keys - 1) " more" }
                 @if let Some(id) = request.keyspace_id { " in keyspace " (names.name(id)) }
             }
@@ -102,7 +104,7 @@ mod tests {
             );
         }
         for (seconds, missing) in [(0, "from node 2."), (60, "from node 1, node 2.")] {
-            let page = section(&state, Duration::from_secs(seconds)).into_string();
+            let page = section(&state, Duration::from_secs(seconds), Sight::AllKeys).into_string();
             for text in ["&lt;key&gt;", "&lt;user&gt;", missing] {
                 assert!(page.contains(text), "{page}");
             }

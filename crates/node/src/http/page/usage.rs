@@ -10,6 +10,7 @@ use strata_proto::stratapb::{ScopeReport, UsageFigures, UsageReport};
 use strata_diagnosis::findings::size;
 use strata_diagnosis::key_names::KeyNames;
 
+use super::Sight;
 use super::bounds::describe;
 
 /// Number of rows of a table that are visible without scrolling.
@@ -45,7 +46,11 @@ fn highest(usage: &UsageReport, figure: fn(&ScopeReport) -> u64) -> Option<&Scop
 }
 
 /// Lists the keyspaces and granted prefixes, with the busiest first.
-pub(super) fn scopes(usage: &UsageReport) -> Html {
+pub(super) fn scopes(usage: &UsageReport, sight: Sight) -> Html {
+    let usage = &mut usage.clone();
+    usage.scopes.retain(|used| {
+        sight.has_keys() || (used.scope.iter()).all(|scope| scope.prefix.is_empty())
+    });
     html! {
         p {
             @if let Some(used) = highest(usage, load) {
@@ -107,7 +112,7 @@ fn scope_row(used: &ScopeReport) -> Html {
 }
 
 /// Lists the busiest and largest regions. `page.js` sorts them by the cells' `data-value`.
-pub(super) fn regions(usage: &UsageReport, names: &KeyNames) -> Html {
+pub(super) fn regions(usage: &UsageReport, names: &KeyNames, sight: Sight) -> Html {
     let mut starts = Vec::from_iter(usage.regions.iter().map(|region| &region.start_key));
     starts.sort_unstable();
     html! {
@@ -130,7 +135,7 @@ pub(super) fn regions(usage: &UsageReport, names: &KeyNames) -> Html {
                         @let rank = starts.partition_point(|start| **start < region.start_key);
                         tr {
                             td.text data-name="Region" data-value=(id) { a href=(format!("regions/{id}")) { (id) } }
-                            td.key data-name="Keys" data-value=(rank) { (describe(&region.start_key, &region.end_key, names)) }
+                            td.key data-name="Keys" data-value=(rank) { (describe(&region.start_key, &region.end_key, names, sight)) }
                             td.text data-name="Leader" data-value=(leader) {
                                 @if leader == 0 { "unknown" } @else { "node " (leader) }
                             }
@@ -188,7 +193,7 @@ mod tests {
     #[test]
     fn busiest_and_largest_prefixes_are_named_as_text() {
         let usage = usage(100);
-        let page = html! { (scopes(&usage)) (regions(&usage, &KeyNames::new(None))) }.into_string();
+        let page = html! { (scopes(&usage, Sight::AllKeys)) (regions(&usage, &KeyNames::new(None), Sight::AllKeys)) }.into_string();
         for text in [
             "Busiest: <b><bdi>prefix &quot;shop/",
             "Largest: <b><bdi>prefix &quot;&lt;i&gt;/",

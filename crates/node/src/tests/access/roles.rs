@@ -7,9 +7,10 @@ use strata_proto::stratapb::GetAccessRequest;
 use super::*;
 use strata_server::internal::PAGES;
 
-const USERS: [(&str, Option<Role>); 4] = [
+const USERS: [(&str, Option<Role>); 5] = [
     ("stranger", None),
     ("app", Some(Role::Client)),
+    ("viewer", Some(Role::Viewer)),
     ("admin", Some(Role::Admin)),
     ("node", Some(Role::Node)),
 ];
@@ -28,7 +29,14 @@ fn lowest_role(path: &str) -> Option<Role> {
         "LockWaitInfo",
     ];
     match service {
-        _ if ["/healthz", "/readyz", "/metrics"].contains(&path) => None,
+        _ if ["/healthz", "/readyz", "/metrics", "/login", "/page.css"].contains(&path) => None,
+        "/nodes" | "/regions" => Some(Role::Viewer),
+        "" if method != "config" => Some(Role::Viewer),
+        "/stratapb.Strata"
+            if ["Status", "Scheduling", "GetTopology", "Backups"].contains(&method) =>
+        {
+            Some(Role::Viewer)
+        }
         "/grpc.health.v1.Health" => None,
         "/stratapb.StoreTransport" => Some(Role::Node),
         "/stratapb.Strata" if ["Eras", "Erasures", "History", "Usage"].contains(&method) => {
@@ -39,6 +47,25 @@ fn lowest_role(path: &str) -> Option<Role> {
         _ if !service.contains('.') => Some(Role::Admin),
         _ if administers.iter().any(|word| method.contains(word)) => Some(Role::Admin),
         _ => Some(Role::Client),
+    }
+}
+
+/// Returns whether a role is too low for a path, or is that of a viewer and the path is a client's
+/// call that may change something or name a key.
+fn lacks_role(role: Option<Role>, path: &str) -> bool {
+    let (service, method) = path.rsplit_once('/').unwrap();
+    let harmless = [
+        "GetMembers",
+        "GetClusterInfo",
+        "GetStore",
+        "GetAllStores",
+        "Usage",
+    ];
+    match (role, lowest_role(path)) {
+        (Some(Role::Viewer), Some(Role::Client)) => {
+            service.contains('.') && !harmless.contains(&method)
+        }
+        (role, lowest) => role.map(Role::rank) < lowest.map(Role::rank),
     }
 }
 
@@ -60,6 +87,7 @@ fn names_keys(path: &str) -> bool {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_call_and_page_requires_the_expected_role() {
     let cluster = Secured::start_enabled(1).await;
+    cluster.change(add_user("viewer", Role::Viewer)).await;
     let (calls, address) = (strata_proto::rpc::ALL, &cluster.nodes[0].address);
     assert!(calls.len() > 80, "{} calls", calls.len());
     for (user, role) in USERS {
@@ -71,7 +99,7 @@ async fn each_call_and_page_requires_the_expected_role() {
             let refusal = opened
                 .err()
                 .filter(|status| status.code() == Code::PermissionDenied);
-            let is_refused = role < lowest_role(path) && !names_keys(path);
+            let is_refused = lacks_role(role, path) && (!names_keys(path) || user == "viewer");
             assert_eq!(refusal.is_some(), is_refused, "{user} {path}");
             assert!(refusal.is_none_or(|status| status.message().contains(user)));
         }
@@ -82,7 +110,7 @@ async fn each_call_and_page_requires_the_expected_role() {
                 .unwrap();
             assert_eq!(
                 status == 403,
-                role < lowest_role(&path),
+                lacks_role(role, &path) || (user, path.as_str()) == ("viewer", "/find"),
                 "{user} {path}: {page}"
             );
         }
@@ -108,7 +136,7 @@ async fn each_call_and_page_requires_the_expected_role() {
     let (_, page) = http_get(address, "/metrics", TIMEOUT, Some(&metrics))
         .await
         .unwrap();
-    assert!(page.contains("strata_access_changes_total 10\n"), "{page}");
+    assert!(page.contains("strata_access_changes_total 11\n"), "{page}");
     assert!(!page.contains("strata_access_refusals_total 0\n"), "{page}");
     cluster.stop().await;
 }

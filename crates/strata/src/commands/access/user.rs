@@ -1,6 +1,6 @@
 //! `strata user`: add and remove users, and grant them keys.
 
-use super::{failure, report};
+use super::{report, send};
 use crate::args::{Global, GrantArgs, UserCommand};
 use crate::connect::connect;
 use crate::exit::{Failure, Outcome};
@@ -46,7 +46,7 @@ pub async fn run(global: &Global, command: UserCommand) -> Outcome {
         }
     };
     let admin = connect(global).await?.admin();
-    let response = admin.change_access(change).await.map_err(failure)?;
+    let response = send(&admin, change).await?;
     report(global, json, line, &response.unconfirmed)
 }
 
@@ -126,8 +126,8 @@ fn table(policy: &AccessPolicy) -> String {
             Vec::from(cells.map(str::to_owned))
         };
         match (user.role(), user.grants.is_empty()) {
-            (Role::Client, true) => rows.push(row("none", "")),
-            (Role::Client, false) => {}
+            (Role::Client | Role::Viewer, true) => rows.push(row("none", "")),
+            (Role::Client | Role::Viewer, false) => {}
             _ => rows.push(row("all", "read-write")),
         }
         for grant in &user.grants {

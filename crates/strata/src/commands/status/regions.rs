@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use strata_client::RawClient;
-use strata_proto::stratapb::StatusResponse;
+use strata_client::{RawClient, Refusal, TxnError};
+use strata_proto::stratapb::{RegionCounts, StatusResponse};
 
 use super::store_id;
 use crate::exit::Failure;
@@ -39,17 +39,25 @@ impl Regions {
         status: &StatusResponse,
     ) -> Result<Self, Failure> {
         let counts = status.regions;
-        if let Some(counts) = counts.filter(|all| all.leaderless == 0 || all.regions > LISTED_MAX) {
+        let totals = |counts: RegionCounts| {
             let leading = status.stores.iter().filter(|store| store.leader_count > 0);
             let leaders = leading.filter_map(|store| Some((store_id(store)?, store.leader_count)));
-            return Ok(Regions {
+            Regions {
                 count: counts.regions,
                 leaderless: counts.leaderless,
                 leaders_by_store: leaders.collect(),
                 has_stale_leaders: counts.leaderless > 0,
-            });
+            }
+        };
+        if let Some(counts) = counts.filter(|all| all.leaderless == 0 || all.regions > LISTED_MAX) {
+            return Ok(totals(counts));
         }
-        let regions = client.scheduler().all_regions().await?;
+        let is_denied = |error| TxnError::from(error).refusal() == Some(Refusal::Denied);
+        let regions = match (client.scheduler().all_regions().await, counts) {
+            // A viewer may not list regions.
+            (Err(error), Some(counts)) if is_denied(error.clone()) => return Ok(totals(counts)),
+            (regions, _) => regions?,
+        };
         let mut leaders_by_store = BTreeMap::<u64, u64>::new();
         for leader in regions.iter().filter_map(|info| info.leader.as_ref()) {
             *leaders_by_store.entry(leader.store_id).or_default() += 1;
