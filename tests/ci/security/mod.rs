@@ -5,3 +5,4 @@ mod closed;
 mod tls;
 mod tokens;
 mod visitor;
+mod walk;
