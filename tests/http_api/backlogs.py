@@ -99,7 +99,7 @@ def test_slow_reader_gets_its_whole_snapshot(api: Client) -> None:
 
 def test_unread_snapshots_wait_and_end_no_watch(api: Client) -> None:
     # An unread snapshot holds at least one value.
-    keys = [f"{api.prefix}{number:06}" for number in range(2)]
+    keys = [f"{api.prefix}{number:06}" for number in range(8)]
     for key in keys:
         api.put(key, b"v" * 600_000)
     other = replace(api, keyspace=None)
