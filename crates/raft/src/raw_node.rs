@@ -332,20 +332,16 @@ impl<S: Storage> RawNode<S> {
     /// Reports that `ready` and all earlier Readys are written, synced and applied. Returns the
     /// messages that can now be sent and the entries that can now be applied. Call `advance_apply`
     /// after applying the returned entries.
-    pub fn advance(&mut self, mut ready: Ready) -> LightReady {
+    pub fn advance(&mut self, ready: Ready) -> LightReady {
         let applied = self.replica.log.applying();
-        let light = self.advance_written_and_synced(&mut ready);
+        let light = self.advance_append(ready);
         self.replica.applied_to(applied);
         light
     }
 
     /// Reports that `ready` and all earlier Readys are written and synced.
     pub fn advance_append(&mut self, mut ready: Ready) -> LightReady {
-        self.advance_written_and_synced(&mut ready)
-    }
-
-    fn advance_written_and_synced(&mut self, ready: &mut Ready) -> LightReady {
-        self.advance_written(ready);
+        self.advance_written(&mut ready);
         self.on_persist_ready(ready.number);
         let mut light = LightReady {
             committed_entries: self.take_committed(),

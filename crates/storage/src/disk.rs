@@ -23,6 +23,8 @@ use crate::rocks::{
 use crate::shared_thread::assert_may_block;
 use crate::snapshot::{DiskFiles, SnapshotEngine, SnapshotError};
 
+type Result<T, E = EngineError> = std::result::Result<T, E>;
+
 /// An on-disk engine. Clones are handles to the same engine.
 #[derive(Clone, Debug)]
 pub enum DiskEngine {
@@ -35,7 +37,7 @@ pub enum DiskEngine {
 }
 
 /// A point-in-time view of a [`DiskEngine`].
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub enum DiskSnapshot {
     /// A snapshot of a RocksDB engine.
     Rocks(RocksSnapshot),
@@ -162,174 +164,93 @@ impl DiskReader {
     }
 }
 
-/// Forwards a call to the underlying engine.
-macro_rules! dispatch {
-    ($self:ident, $engine:ident => $call:expr) => {
-        match $self {
-            Self::Kv($engine) => $call,
-            Self::Raft($engine) => $call,
-            Self::RaftDb($engine) => $call,
+/// Defines methods that call the method of the same name on the engine in each of the `variants`.
+macro_rules! forward {
+    ($variants:tt $(fn $name:ident($($argument:ident: $type:ty),*) $(-> $output:ty)?;)+) => {$(
+        fn $name(&self, $($argument: $type),*) $(-> $output)? {
+            dispatch!($variants, self, engine => engine.$name($($argument),*))
         }
-    };
+    )+};
 }
 
-/// Forwards a read to the underlying engine or snapshot.
-macro_rules! dispatch_view {
-    ($self:ident, $engine:ident => $call:expr, $($view:ident),+) => {
+/// Evaluates an expression for the engine in one of the variants.
+macro_rules! dispatch {
+    ([$($variant:ident),+], $self:ident, $engine:ident => $call:expr) => {
         match $self {
-            $(Self::$view($engine) => $call,)+
+            $(Self::$variant($engine) => $call,)+
         }
+    };
+    ($self:ident, $engine:ident => $call:expr) => {
+        dispatch!([Kv, Raft, RaftDb], $self, $engine => $call)
     };
 }
 
 /// Implements `ReadView` by forwarding to the listed variants.
 macro_rules! read_view {
-    ($type:ty: $($view:ident),+) => {
+    ($type:ty: $variants:tt) => {
         impl ReadView for $type {
-            fn get(&self, cf: Cf, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-                dispatch_view!(self, engine => engine.get(cf, key), $($view),+)
-            }
-
-            fn get_cached(&self, cf: Cf, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-                dispatch_view!(self, engine => engine.get_cached(cf, key), $($view),+)
-            }
-
-            fn scan(
-                &self,
-                cf: Cf,
-                start: &[u8],
-                end: Option<&[u8]>,
-                direction: Direction,
-                visit: Visitor<'_>,
-            ) -> Result<(), EngineError> {
-                dispatch_view!(self, engine => engine.scan(cf, start, end, direction, visit), $($view),+)
-            }
-
-            fn scan_cached(
-                &self,
-                cf: Cf,
-                start: &[u8],
-                end: Option<&[u8]>,
-                direction: Direction,
-                visit: Visitor<'_>,
-            ) -> Result<(), EngineError> {
-                dispatch_view!(self, engine => engine.scan_cached(cf, start, end, direction, visit), $($view),+)
-            }
-
-            fn seek_each(
-                &self,
-                cf: Cf,
-                start: &[u8],
-                end: &[u8],
-                visit: crate::Seeker<'_>,
-            ) -> Result<(), EngineError> {
-                dispatch_view!(self, engine => engine.seek_each(cf, start, end, visit), $($view),+)
-            }
-
-            fn scan_once(
-                &self,
-                cf: Cf,
-                start: &[u8],
-                end: Option<&[u8]>,
-                visit: Visitor<'_>,
-            ) -> Result<(), EngineError> {
-                dispatch_view!(self, engine => engine.scan_once(cf, start, end, visit), $($view),+)
+            forward! {
+                $variants
+                fn get(cf: Cf, key: &[u8]) -> Result<Option<Bytes>>;
+                fn get_cached(cf: Cf, key: &[u8]) -> Result<Option<Bytes>>;
+                fn scan(cf: Cf, start: &[u8], end: Option<&[u8]>, direction: Direction, visit: Visitor<'_>)
+                    -> Result<()>;
+                fn scan_cached(cf: Cf, start: &[u8], end: Option<&[u8]>, direction: Direction, visit: Visitor<'_>)
+                    -> Result<()>;
+                fn scan_once(cf: Cf, start: &[u8], end: Option<&[u8]>, visit: Visitor<'_>) -> Result<()>;
+                fn seek_each(cf: Cf, start: &[u8], end: &[u8], visit: crate::Seeker<'_>) -> Result<()>;
             }
         }
     };
 }
 
-read_view!(DiskEngine: Kv, Raft, RaftDb);
-read_view!(DiskSnapshot: Rocks, Raft);
-read_view!(DiskReader: Rocks, Raft);
+read_view!(DiskEngine: [Kv, Raft, RaftDb]);
+read_view!(DiskSnapshot: [Rocks, Raft]);
+read_view!(DiskReader: [Rocks, Raft]);
 
 impl Engine for DiskEngine {
     type Snapshot = DiskSnapshot;
 
-    fn kind(&self) -> EngineKind {
-        dispatch!(self, engine => engine.kind())
+    forward! {
+        [Kv, Raft, RaftDb]
+        fn kind() -> EngineKind;
+        fn write_at_once(batch: &WriteBatch) -> Result<bool>;
+        fn pace_flushes(is_paced: bool);
+        fn is_durable_by_flush() -> bool;
+        fn get_durable(cf: Cf, key: &[u8]) -> Result<Option<Bytes>>;
+        fn held_bytes() -> u64;
+        fn reclaim(expects_deletions: bool) -> Result<bool>;
+        fn end_background_work();
+        fn scan_memtables(cf: Cf, start: &[u8], end: &[u8], visit: Visitor<'_>) -> Result<()>;
+        fn approximate_bytes(cf: Cf, start: &[u8], end: &[u8]) -> Result<u64>;
+        fn nearest_key(cf: Cf, range: (&[u8], &[u8]), direction: Direction, deleted_max: u64)
+            -> Result<Option<Bytes>>;
+        fn damage() -> crate::Damage;
+        fn pressure() -> EnginePressure;
+        fn find_garbage(now_ms: u64, proceed: &mut dyn FnMut() -> bool) -> Result<Vec<ExpiredRange>>;
+        fn publish_expiry_clocks(clocks: Arc<ExpiryLookup>);
     }
 
-    fn write(&self, batch: &WriteBatch, durability: Durability) -> Result<(), EngineError> {
+    fn write(&self, batch: &WriteBatch, durability: Durability) -> Result<()> {
         if durability == Durability::Synced {
             assert_may_block("a synced write");
         }
         dispatch!(self, engine => engine.write(batch, durability))
     }
 
-    fn write_at_once(&self, batch: &WriteBatch) -> Result<bool, EngineError> {
-        dispatch!(self, engine => engine.write_at_once(batch))
-    }
-
-    fn make_durable(&self) -> Result<(), EngineError> {
+    fn make_durable(&self) -> Result<()> {
         assert_may_block("a sync");
         dispatch!(self, engine => engine.make_durable())
     }
 
-    fn make_durable_now(&self) -> Result<(), EngineError> {
+    fn make_durable_now(&self) -> Result<()> {
         assert_may_block("a sync");
         dispatch!(self, engine => engine.make_durable_now())
     }
 
-    fn pace_flushes(&self, is_paced: bool) {
-        dispatch!(self, engine => engine.pace_flushes(is_paced));
-    }
-
-    fn compact_damaged(&self) -> Result<(), EngineError> {
+    fn compact_damaged(&self) -> Result<()> {
         assert_may_block("a compaction");
         dispatch!(self, engine => engine.compact_damaged())
-    }
-
-    fn is_durable_by_flush(&self) -> bool {
-        dispatch!(self, engine => engine.is_durable_by_flush())
-    }
-
-    fn get_durable(&self, cf: Cf, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        dispatch!(self, engine => engine.get_durable(cf, key))
-    }
-
-    fn held_bytes(&self) -> u64 {
-        dispatch!(self, engine => engine.held_bytes())
-    }
-
-    fn reclaim(&self, expects_deletions: bool) -> Result<bool, EngineError> {
-        dispatch!(self, engine => engine.reclaim(expects_deletions))
-    }
-
-    fn end_background_work(&self) {
-        dispatch!(self, engine => engine.end_background_work());
-    }
-
-    fn scan_memtables(
-        &self,
-        cf: Cf,
-        start: &[u8],
-        end: &[u8],
-        visit: Visitor<'_>,
-    ) -> Result<(), EngineError> {
-        dispatch!(self, engine => engine.scan_memtables(cf, start, end, visit))
-    }
-
-    fn approximate_bytes(&self, cf: Cf, start: &[u8], end: &[u8]) -> Result<u64, EngineError> {
-        dispatch!(self, engine => engine.approximate_bytes(cf, start, end))
-    }
-
-    fn nearest_key(
-        &self,
-        cf: Cf,
-        range: (&[u8], &[u8]),
-        direction: Direction,
-        deleted_max: u64,
-    ) -> Result<Option<Bytes>, EngineError> {
-        dispatch!(self, engine => engine.nearest_key(cf, range, direction, deleted_max))
-    }
-
-    fn damage(&self) -> crate::Damage {
-        dispatch!(self, engine => engine.damage())
-    }
-
-    fn pressure(&self) -> EnginePressure {
-        dispatch!(self, engine => engine.pressure())
     }
 
     fn snapshot(&self) -> DiskSnapshot {
@@ -340,26 +261,14 @@ impl Engine for DiskEngine {
         }
     }
 
-    fn compact_deleted(&self, free_bytes: u64) -> Result<bool, EngineError> {
+    fn compact_deleted(&self, free_bytes: u64) -> Result<bool> {
         assert_may_block("a compaction");
         dispatch!(self, engine => engine.compact_deleted(free_bytes))
     }
 
-    fn find_garbage(
-        &self,
-        now_ms: u64,
-        proceed: &mut dyn FnMut() -> bool,
-    ) -> Result<Vec<ExpiredRange>, EngineError> {
-        dispatch!(self, engine => engine.find_garbage(now_ms, proceed))
-    }
-
-    fn compact_garbage(&self, proceed: &mut dyn FnMut() -> bool) -> Result<u64, EngineError> {
+    fn compact_garbage(&self, proceed: &mut dyn FnMut() -> bool) -> Result<u64> {
         assert_may_block("a compaction");
         dispatch!(self, engine => engine.compact_garbage(proceed))
-    }
-
-    fn publish_expiry_clocks(&self, clocks: Arc<ExpiryLookup>) {
-        dispatch!(self, engine => engine.publish_expiry_clocks(clocks));
     }
 }
 

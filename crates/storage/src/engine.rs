@@ -250,6 +250,12 @@ pub trait ReadView {
     }
 }
 
+impl std::fmt::Debug for dyn ReadView + Send + Sync {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("ReadView")
+    }
+}
+
 /// A view for threads that must not block: a read that needs the disk fails with `NotCached`.
 pub struct Cached<'a, V: ?Sized>(pub &'a V);
 

@@ -87,9 +87,7 @@ pub fn raft_log(region_id: u64, index: u64) -> Vec<u8> {
 /// Returns the key range of a region's log entries.
 #[must_use]
 pub fn raft_log_range(region_id: u64) -> (Vec<u8>, Vec<u8>) {
-    let mut start = local(LOCAL_REGION_RAFT, region_id, 1);
-    start.push(SUFFIX_LOG);
-    (start, raft_state(region_id))
+    (region_raft(region_id, SUFFIX_LOG), raft_state(region_id))
 }
 
 /// Returns the region ID and index in a log entry's key, or `None` for any other key.
@@ -135,10 +133,7 @@ pub fn region_raft_range(region_id: u64) -> (Vec<u8>, Vec<u8>) {
 /// Returns the key range of all regions' records in the Raft engine.
 #[must_use]
 pub fn all_region_raft_range() -> (Vec<u8>, Vec<u8>) {
-    (
-        vec![LOCAL, LOCAL_REGION_RAFT],
-        vec![LOCAL, LOCAL_REGION_RAFT + 1],
-    )
+    area_range(LOCAL_REGION_RAFT)
 }
 
 /// Returns the key of a region's `RaftApplyState` in the data engine.
@@ -165,10 +160,7 @@ pub fn region_state(region_id: u64) -> Vec<u8> {
 /// Returns the key range of all `RegionLocalState` records.
 #[must_use]
 pub fn all_region_states_range() -> (Vec<u8>, Vec<u8>) {
-    (
-        vec![LOCAL, LOCAL_REGION_META],
-        vec![LOCAL, LOCAL_REGION_META + 1],
-    )
+    area_range(LOCAL_REGION_META)
 }
 
 /// Returns the region ID in a `RegionLocalState` key, or `None` for any other key.
@@ -205,7 +197,7 @@ pub fn system(suffix: &[u8]) -> Vec<u8> {
 /// Returns the key range of all system region records.
 #[must_use]
 pub fn system_range() -> (Vec<u8>, Vec<u8>) {
-    (vec![LOCAL, LOCAL_SYSTEM], vec![LOCAL, LOCAL_SYSTEM + 1])
+    area_range(LOCAL_SYSTEM)
 }
 
 /// Returns the suffix of a system region record's key, or `None` for any other key. The scheduler
@@ -224,10 +216,7 @@ pub fn store_incarnation(store_id: u64) -> Vec<u8> {
 /// Returns the key range of all `StoreIncarnation` records.
 #[must_use]
 pub fn store_incarnation_range() -> (Vec<u8>, Vec<u8>) {
-    (
-        vec![LOCAL, LOCAL_INCARNATION],
-        vec![LOCAL, LOCAL_INCARNATION + 1],
-    )
+    area_range(LOCAL_INCARNATION)
 }
 
 /// Returns the key of the cluster-wide decisions that region 1 has made.
@@ -360,6 +349,10 @@ fn shortest_prefix(key: &[u8], is_enough: impl Fn(&[u8]) -> bool) -> Option<&[u8
     let prefixes = Vec::from_iter((least..=key.len()).map(|length| &key[..length]));
     let first = prefixes.partition_point(|prefix| !is_enough(prefix));
     prefixes.get(first).copied()
+}
+
+fn area_range(area: u8) -> (Vec<u8>, Vec<u8>) {
+    (vec![LOCAL, area], vec![LOCAL, area + 1])
 }
 
 fn region_raft(region_id: u64, suffix: u8) -> Vec<u8> {

@@ -97,12 +97,7 @@ pub(crate) async fn load(
     if let Some(keyspace) = known {
         return Ok(keyspace);
     }
-    match read_policy(locator, deadline).await {
-        Ok(policy) => find_keyspace(&policy, name).ok_or_else(|| not_found(name)),
-        // The leader of region 1 runs a version without keyspace support, so no keyspace can exist.
-        Err(CallError::Invalid(_)) => Err(not_found(name)),
-        Err(error) => Err(error),
-    }
+    find_keyspace(&read_policy(locator, deadline).await?, name).ok_or_else(|| not_found(name))
 }
 
 async fn read_policy(locator: &Locator, deadline: Duration) -> Result<AccessPolicy, CallError> {

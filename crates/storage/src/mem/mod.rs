@@ -64,10 +64,8 @@ struct Shared {
     /// Number of open snapshots at each version. It has a separate lock so that a snapshot can be
     /// dropped during a scan.
     snapshots: Mutex<BTreeMap<Version, usize>>,
-    fail_sync: AtomicBool,
-    fail_write: AtomicBool,
-    busy: AtomicBool,
-    fail_read: AtomicBool,
+    /// Whether each [`Fault`] is armed.
+    faults: [AtomicBool; 4],
     damage: Damage,
     corrupt: CorruptRanges,
 }
@@ -100,20 +98,12 @@ impl MemEngine {
 
     /// Injects `fault` once, into the next operation that it applies to.
     pub fn fail_next(&self, fault: Fault) {
-        let flag = match fault {
-            Fault::Sync => &self.shared.fail_sync,
-            Fault::Write => &self.shared.fail_write,
-            Fault::Read => &self.shared.fail_read,
-            Fault::Busy => &self.shared.busy,
-        };
-        flag.store(true, Ordering::Relaxed);
+        self.shared.faults[fault as usize].store(true, Ordering::Relaxed);
     }
 
     /// Cancels the faults that have not been triggered yet.
     pub fn forget_faults(&self) {
-        let shared = &self.shared;
-        let failures = [&shared.fail_sync, &shared.fail_write, &shared.fail_read];
-        for flag in failures.into_iter().chain([&shared.busy]) {
+        for flag in &self.shared.faults {
             flag.store(false, Ordering::Relaxed);
         }
     }
@@ -193,10 +183,7 @@ impl MemEngine {
                     ..State::default()
                 }),
                 snapshots: Mutex::default(),
-                fail_sync: AtomicBool::new(false),
-                fail_write: AtomicBool::new(false),
-                busy: AtomicBool::new(false),
-                fail_read: AtomicBool::new(false),
+                faults: Default::default(),
                 damage,
                 corrupt,
             }),
@@ -218,6 +205,10 @@ impl MemEngine {
 }
 
 impl Shared {
+    fn take_fault(&self, fault: Fault) -> bool {
+        self.faults[fault as usize].swap(false, Ordering::Relaxed)
+    }
+
     fn check_family(&self, cf: Cf) -> Result<(), EngineError> {
         if cf.engine() == self.kind {
             Ok(())
@@ -254,7 +245,7 @@ impl Shared {
 
     fn sync(&self, state: &mut State) -> Result<(), EngineError> {
         crate::shared_thread::assert_may_block("a sync");
-        if self.fail_sync.swap(false, Ordering::Relaxed) {
+        if self.take_fault(Fault::Sync) {
             return Err(self.fail(state, "injected failure of a sync"));
         }
         while state.sync_oldest() {}
@@ -267,7 +258,7 @@ impl Shared {
         if state.crashed {
             return Err(EngineError::Crashed { engine });
         }
-        if self.fail_read.swap(false, Ordering::Relaxed) {
+        if self.take_fault(Fault::Read) {
             let detail = "injected failure of a read".to_owned();
             return Err(EngineError::ReadFailed { engine, detail });
         }
@@ -368,7 +359,7 @@ impl Engine for MemEngine {
         let shared = &self.shared;
         let mut state = shared.state.write();
         shared.check_writable(&state)?;
-        if shared.fail_write.swap(false, Ordering::Relaxed) {
+        if shared.take_fault(Fault::Write) {
             return Err(shared.fail(&mut state, "injected failure of a write"));
         }
         // From this point the batch may or may not survive a power cut, even if the sync below
@@ -383,7 +374,7 @@ impl Engine for MemEngine {
     }
 
     fn write_at_once(&self, batch: &WriteBatch) -> Result<bool, EngineError> {
-        if self.shared.busy.swap(false, Ordering::Relaxed) {
+        if self.shared.take_fault(Fault::Busy) {
             return Ok(false);
         }
         self.write(batch, Durability::Unsynced).map(|()| true)
@@ -496,16 +487,6 @@ impl ReadView for MemSnapshot {
         self.open
             .shared
             .scan(at, cf, (start, end), direction, visit)
-    }
-}
-
-impl std::fmt::Debug for MemSnapshot {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(
-            f,
-            "MemSnapshot({} at {})",
-            self.open.shared.kind, self.open.version
-        )
     }
 }
 

@@ -34,6 +34,8 @@
 //! Clients cannot know the mark, so no value that they write can be mistaken for a record. Decoding
 //! never panics on data from disk.
 
+use bytes::{Buf, BufMut};
+
 use crate::batch::{Change, WriteBatch};
 
 /// Offset of the first record. The file header has a page to itself, so that writing a record never
@@ -45,16 +47,27 @@ pub(super) const RECORD_HEADER_BYTES: usize = 32;
 const MAGIC: [u8; 8] = *b"STRATAL1";
 /// Size of the used part of a file header.
 pub(super) const FILE_HEADER_FIELDS_BYTES: usize = 44;
-/// Size of the part of a file header that its checksum covers.
-const HEADER_SUMMED_BYTES: usize = 40;
 const PUT: u8 = 1;
 const DELETE: u8 = 2;
 const DELETE_RANGE: u8 = 3;
 /// Exclusive upper limit for the generations and sequence numbers read from disk, so that
 /// incrementing them never overflows.
 const NUMBER_END: u64 = 1 << 62;
-/// Maximum size of a varint that encodes a 32-bit length.
-const VARINT_BYTES_MAX: usize = 5;
+
+/// Encodes `magic`, the numbers, and the checksum of both.
+pub(super) fn seal(magic: [u8; 8], numbers: &[u64]) -> Vec<u8> {
+    let mut out = magic.to_vec();
+    out.extend(numbers.iter().flat_map(|number| number.to_le_bytes()));
+    out.put_u32_le(crc32fast::hash(&out));
+    out
+}
+
+/// Returns the numbers at the start of `bytes`, if [`seal`] has encoded them with this `magic`.
+pub(super) fn unseal<const N: usize>(magic: [u8; 8], bytes: &[u8]) -> Option<[u64; N]> {
+    let mut rest = bytes.strip_prefix(&magic)?.get(..N * 8)?;
+    let numbers = std::array::from_fn(|_| rest.get_u64_le());
+    bytes.starts_with(&seal(magic, &numbers)).then_some(numbers)
+}
 
 /// The header of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,34 +87,30 @@ pub(super) struct FileHeader {
 
 impl FileHeader {
     /// Encodes the header.
-    pub fn encode(&self) -> [u8; FILE_HEADER_FIELDS_BYTES] {
-        let mut out = [0; FILE_HEADER_FIELDS_BYTES];
-        out[..8].copy_from_slice(&MAGIC);
-        out[8..16].copy_from_slice(&self.generation.to_le_bytes());
-        out[16..24].copy_from_slice(&self.first_sequence.to_le_bytes());
-        out[24..32].copy_from_slice(&self.oldest_generation.to_le_bytes());
-        out[32..40].copy_from_slice(&self.mark.to_le_bytes());
-        let sum = crc32fast::hash(&out[..HEADER_SUMMED_BYTES]);
-        out[HEADER_SUMMED_BYTES..].copy_from_slice(&sum.to_le_bytes());
-        out
+    pub fn encode(&self) -> Vec<u8> {
+        seal(
+            MAGIC,
+            &[
+                self.generation,
+                self.first_sequence,
+                self.oldest_generation,
+                self.mark,
+            ],
+        )
     }
 
     /// Decodes the header at the start of a file. Returns `None` if it is truncated or invalid.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        let fields = bytes.get(..FILE_HEADER_FIELDS_BYTES)?;
-        let (summed, sum) = fields.split_at(HEADER_SUMMED_BYTES);
-        let header = Self {
-            generation: u64_at(fields, 8),
-            first_sequence: u64_at(fields, 16),
-            oldest_generation: u64_at(fields, 24),
-            mark: u64_at(fields, 32),
-        };
-        let checksum_matches =
-            fields[..8] == MAGIC && *sum == crc32fast::hash(summed).to_le_bytes();
-        let sane = header.oldest_generation <= header.generation
-            && header.generation < NUMBER_END
-            && header.first_sequence < NUMBER_END;
-        (checksum_matches && sane).then_some(header)
+        let [generation, first_sequence, oldest_generation, mark] = unseal(MAGIC, bytes)?;
+        let is_sane = oldest_generation <= generation
+            && generation < NUMBER_END
+            && first_sequence < NUMBER_END;
+        is_sane.then_some(Self {
+            generation,
+            first_sequence,
+            oldest_generation,
+            mark,
+        })
     }
 }
 
@@ -124,13 +133,13 @@ pub(super) struct RecordHeader {
 impl RecordHeader {
     /// Decodes a header. Returns `None` if `bytes` is too short.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        let fields = bytes.get(..RECORD_HEADER_BYTES)?;
+        let mut fields = bytes.get(..RECORD_HEADER_BYTES)?;
         Some(Self {
-            checksum: u32_at(fields, 0),
-            length: u32_at(fields, 4) as usize,
-            mark: u64_at(fields, 8),
-            sequence: u64_at(fields, 16),
-            synced: u64_at(fields, 24),
+            checksum: fields.get_u32_le(),
+            length: fields.get_u32_le() as usize,
+            mark: fields.get_u64_le(),
+            sequence: fields.get_u64_le(),
+            synced: fields.get_u64_le(),
         })
     }
 
@@ -192,10 +201,11 @@ impl RecordBuilder {
     pub fn finish(&mut self, mark: u64, sequence: u64, synced: u64) -> &[u8] {
         let length = self.bytes.len() - RECORD_HEADER_BYTES;
         let length = u32::try_from(length).expect("a batch is smaller than 4 GiB");
-        self.bytes[4..8].copy_from_slice(&length.to_le_bytes());
-        self.bytes[8..16].copy_from_slice(&mark.to_le_bytes());
-        self.bytes[16..24].copy_from_slice(&sequence.to_le_bytes());
-        self.bytes[24..32].copy_from_slice(&synced.to_le_bytes());
+        let mut header = &mut self.bytes[4..RECORD_HEADER_BYTES];
+        header.put_u32_le(length);
+        for number in [mark, sequence, synced] {
+            header.put_u64_le(number);
+        }
         let sum = crc32fast::hash(&self.bytes[4..]);
         self.bytes[..4].copy_from_slice(&sum.to_le_bytes());
         &self.bytes
@@ -203,12 +213,7 @@ impl RecordBuilder {
 
     /// Appends a length-prefixed key or value.
     fn field(&mut self, field: &[u8]) {
-        let mut rest = field.len();
-        while rest >= 0x80 {
-            self.bytes.push(rest as u8 | 0x80);
-            rest >>= 7;
-        }
-        self.bytes.push(rest as u8);
+        prost::encode_length_delimiter(field.len(), &mut self.bytes).expect("a vector grows");
         self.bytes.extend_from_slice(field);
     }
 }
@@ -241,18 +246,11 @@ impl<'a> StoredChanges<'a> {
     }
 
     fn field(&mut self) -> Option<&'a [u8]> {
-        let mut length = 0usize;
-        for position in 0..VARINT_BYTES_MAX {
-            let byte = *self.payload.get(self.at)?;
-            self.at += 1;
-            length |= usize::from(byte & 0x7f) << (7 * position);
-            if byte < 0x80 {
-                let field = self.payload.get(self.at..self.at.checked_add(length)?)?;
-                self.at += length;
-                return Some(field);
-            }
-        }
-        None
+        let mut rest = self.payload.get(self.at..)?;
+        let length = prost::decode_length_delimiter(&mut rest).ok()?;
+        let (field, rest) = rest.split_at_checked(length)?;
+        self.at = self.payload.len() - rest.len();
+        Some(field)
     }
 
     fn change(&mut self) -> Option<StoredChange<'a>> {
@@ -286,14 +284,6 @@ impl<'a> Iterator for StoredChanges<'a> {
     }
 }
 
-fn u32_at(bytes: &[u8], at: usize) -> u32 {
-    u32::from_le_bytes(bytes[at..at + 4].try_into().expect("four bytes"))
-}
-
-fn u64_at(bytes: &[u8], at: usize) -> u64 {
-    u64::from_le_bytes(bytes[at..at + 8].try_into().expect("eight bytes"))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -314,7 +304,7 @@ mod tests {
             assert_eq!(FileHeader::decode(none), None);
         }
         for bit in 0..bytes.len() * 8 {
-            let mut damaged = bytes;
+            let mut damaged = bytes.clone();
             damaged[bit / 8] ^= 1 << (bit % 8);
             assert_eq!(FileHeader::decode(&damaged), None, "{bit}");
         }

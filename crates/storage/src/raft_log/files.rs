@@ -142,27 +142,13 @@ impl LogDir for DiskDir {
     type File = DiskFile;
 
     fn list(&self) -> io::Result<Vec<u32>> {
-        let entries = match std::fs::read_dir(&self.path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-            entries => entries?,
+        // Ignore files that this log would have named differently.
+        let number_of = |path: PathBuf| {
+            let number = path.file_stem()?.to_str()?.parse().ok()?;
+            (self.path(number) == path && number < NUMBER_END).then_some(number)
         };
-        let mut numbers = Vec::new();
-        for entry in entries {
-            let path = entry?.path();
-            let is_log = path
-                .extension()
-                .is_some_and(|extension| extension == EXTENSION);
-            let number = path
-                .file_stem()
-                .and_then(|stem| stem.to_str()?.parse().ok());
-            if let (true, Some(number)) = (is_log, number)
-                && self.path(number) == path
-                && number < NUMBER_END
-            {
-                numbers.push(number);
-            }
-        }
-        Ok(numbers)
+        let logs = crate::wal::log_files(&self.path)?;
+        Ok(logs.into_iter().filter_map(number_of).collect())
     }
 
     fn open(&self, number: u32, write: bool) -> io::Result<DiskFile> {

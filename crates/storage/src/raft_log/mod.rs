@@ -225,9 +225,3 @@ impl std::fmt::Debug for RaftLogEngine {
         f.write_str("RaftLogEngine")
     }
 }
-
-impl std::fmt::Debug for RaftLogSnapshot {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("RaftLogSnapshot")
-    }
-}

@@ -23,12 +23,11 @@
 
 use std::io;
 
+use super::codec::{seal, unseal};
 use super::files::{LogDir, LogFile};
 
 const MAGIC: [u8; 8] = *b"STRATAW1";
 const BYTES: usize = 28;
-/// Number of bytes that the checksum covers.
-const SUMMED_BYTES: usize = 24;
 
 /// Contents of a marker.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -44,25 +43,15 @@ pub(crate) struct SyncedPoint {
 pub(crate) struct Damaged;
 
 impl SyncedPoint {
-    fn encode(self) -> [u8; BYTES] {
-        let mut out = [0; BYTES];
-        out[..8].copy_from_slice(&MAGIC);
-        out[8..16].copy_from_slice(&self.generation.to_le_bytes());
-        out[16..24].copy_from_slice(&self.sequence.to_le_bytes());
-        let sum = crc32fast::hash(&out[..SUMMED_BYTES]);
-        out[SUMMED_BYTES..].copy_from_slice(&sum.to_le_bytes());
-        out
+    fn encode(self) -> Vec<u8> {
+        seal(MAGIC, &[self.generation, self.sequence])
     }
 
-    fn decode(bytes: &[u8; BYTES]) -> Result<Self, Damaged> {
-        let u64_at = |at: usize| u64::from_le_bytes(bytes[at..at + 8].try_into().expect("eight"));
-        let sum = crc32fast::hash(&bytes[..SUMMED_BYTES]);
-        if bytes[..8] != MAGIC || bytes[SUMMED_BYTES..] != sum.to_le_bytes() {
-            return Err(Damaged);
-        }
+    fn decode(bytes: &[u8]) -> Result<Self, Damaged> {
+        let [generation, sequence] = unseal(MAGIC, bytes).ok_or(Damaged)?;
         Ok(Self {
-            generation: u64_at(8),
-            sequence: u64_at(16),
+            generation,
+            sequence,
         })
     }
 }
@@ -124,7 +113,7 @@ mod tests {
         let bytes = point.encode();
         assert_eq!(SyncedPoint::decode(&bytes), Ok(point));
         for bit in 0..BYTES * 8 {
-            let mut damaged = bytes;
+            let mut damaged = bytes.clone();
             damaged[bit / 8] ^= 1 << (bit % 8);
             assert_eq!(SyncedPoint::decode(&damaged), Err(Damaged), "{bit}");
         }

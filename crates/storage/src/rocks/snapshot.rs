@@ -158,9 +158,3 @@ impl ReadView for RocksSnapshot {
             .scan(cf, range, Direction::Forward, options, visit)
     }
 }
-
-impl std::fmt::Debug for RocksSnapshot {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("RocksSnapshot")
-    }
-}
