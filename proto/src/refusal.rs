@@ -75,6 +75,8 @@ pub const NEEDS_LEVEL: Wording = Wording("", " needs cluster level ");
 pub const TOO_LARGE: Wording = Wording("", " bytes exceeds the limit of ");
 /// The value is not an integer, or the sum would overflow.
 pub const CANNOT_ADD: Wording = Wording("cannot add: ", "");
+/// API v1 is transactional, so a region boundary cannot be this key.
+pub const SPLIT_KEY_UNENCODED: Wording = Wording("", "a split key must be an encoded key");
 /// The request is meant for another cluster. TiKV's clients match these words too.
 pub const OTHER_CLUSTER: Wording = Wording("", "mismatch cluster id");
 /// The words with which a client reports that an address leads to another cluster. They follow that

@@ -299,7 +299,7 @@ pub enum SplitError {
     },
     /// The split key is not memcomparable-encoded. Transactional clients decode region boundaries,
     /// and would fail on this key.
-    #[error("API v1 keys are transactional in this cluster: a split key must be an encoded key")]
+    #[error("{}", strata_proto::refusal::SPLIT_KEY_UNENCODED.about("API v1 keys are transactional in this cluster: ", ""))]
     Transactional,
     /// The region is the system region (region 1), which has no key range to split.
     #[error("it holds the scheduler's state and has no keys to split")]

@@ -41,6 +41,12 @@ pub trait SystemView: Send + Sync {
     ) -> Result<(), SystemViewError>;
 }
 
+impl std::fmt::Debug for dyn SystemView {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("SystemView")
+    }
+}
+
 /// The deterministic state machine that is replicated through the log of region 1.
 pub trait SystemStateMachine: Send + Sync + 'static {
     /// Executes one command and returns the response for its sender. If the request cannot be

@@ -8,8 +8,8 @@
 //! The adjustment also changes while the clock is right, and that must never make a date ambiguous:
 //! * Every oscillator drifts, and the time daemon compensates for that. Only a higher rate is a slew.
 //! * The daemon often makes small, fast corrections. They are forgotten when they end.
-//! * The raw clock of some virtual machines is far off for good. A high rate therefore counts only if
-//!   the rate was ordinary for some seconds, before or afterwards.
+//! * The raw clock of some virtual machines is permanently far off. A high rate therefore counts only
+//!   if the rate was ordinary for some seconds, before or afterwards.
 
 use std::time::Duration;
 

@@ -4,19 +4,25 @@ mod admin;
 mod fuzz;
 
 use std::sync::mpsc::{Receiver, channel};
+use std::time::Duration;
 
+use bytes::Bytes;
+use prost::Message as _;
+use strata_proto::eraftpb::{Entry, EntryType};
 use strata_proto::metapb::RegionEpoch;
 use strata_proto::raft_cmdpb::AdminRequest;
 use strata_proto::stratapb::{
-    CompareAndSwapCommand, Mutation, RawSpace, SessionOperation, WriteCommand, data_command::Body,
+    CompareAndSwapCommand, DataCommand, EntryCommand, Mutation, RawSpace, SessionOperation,
+    WriteCommand, data_command::Body,
 };
-use strata_storage::Durability;
-use strata_storage::{EngineKind, MemEngine, ReadView, raw_value};
+use strata_raft::EntryId;
+use strata_storage::{Cf, Durability, EngineKind, MemEngine, ReadView, keys, raw_value};
 
 use super::*;
-use crate::message::apply::Proposal;
+use crate::error::Error;
+use crate::message::apply::{EntriesTask, Proposal, Waiting};
 use crate::metrics::write_stages::WriteTimes;
-use crate::request::Reply;
+use crate::request::{CommandOutcome, RegionResponse, Reply};
 use crate::system::{SystemView, SystemViewError, SystemWrites};
 
 struct NoSystem;

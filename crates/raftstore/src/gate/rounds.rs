@@ -299,7 +299,7 @@ fn ask_all(links: &mut BTreeMap<u64, Link>, own: u64, region: &Region) {
 }
 
 /// Returns the response to a round. It confirms only the terms that were asked for. Otherwise, a late
-/// response could confirm a round of the sender's next process, which numbers its rounds anew.
+/// response could confirm a round of the sender's next process, which numbers its rounds from the start.
 pub(super) fn respond(
     regions: &LocalRegions,
     (own, from): (u64, u64),

@@ -3,7 +3,6 @@
 //! Applying a checkpoint entry only takes an engine snapshot. The snapshot is retained if a reader
 //! has registered for it beforehand, so a replay of the entry pins nothing.
 
-use std::fmt;
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
@@ -11,7 +10,7 @@ use strata_proto::metapb::Region;
 use strata_storage::ReadView;
 
 /// A region as of one log index.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub struct Checkpoint {
     /// The ID in the entry.
     pub comparison_id: u64,
@@ -23,16 +22,6 @@ pub struct Checkpoint {
     pub region: Arc<Region>,
     /// A snapshot of the data engine.
     pub data: Arc<dyn ReadView + Send + Sync>,
-}
-
-impl fmt::Debug for Checkpoint {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "Checkpoint(region {}, index {})",
-            self.region.id, self.index
-        )
-    }
 }
 
 impl PartialEq for Checkpoint {

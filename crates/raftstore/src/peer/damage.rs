@@ -102,10 +102,7 @@ impl<E: Engine> Peer<E> {
             let error = self.not_leader();
             context.out.replies.push((read.reply, Err(error)));
         }
-        let mut waiting = Vec::from_iter(self.writes.take());
-        waiting.extend(self.reads.take_unconfirmed());
-        waiting.extend(self.admin.waiting.take().map(|boxed| *boxed));
-        for pending in waiting {
+        for pending in self.take_queued() {
             self.on_request(context, pending);
         }
     }

@@ -214,13 +214,19 @@ impl<E: Engine> Peer<E> {
         }
         self.finish_transfer(context);
         let mut waiting: Vec<PendingRequest> = self.parked.drain(..).collect();
-        waiting.extend(self.writes.take());
-        waiting.extend(self.reads.take_unconfirmed());
-        waiting.extend(self.admin.waiting.take().map(|boxed| *boxed));
+        waiting.extend(self.take_queued());
         for pending in waiting {
             self.on_request(context, pending);
         }
         self.report_if_leader(context);
+    }
+
+    /// Takes the requests that wait to be proposed or confirmed.
+    pub(crate) fn take_queued(&mut self) -> Vec<PendingRequest> {
+        let mut queued = Vec::from_iter(self.writes.take());
+        queued.extend(self.reads.take_unconfirmed());
+        queued.extend(self.admin.waiting.take().map(|boxed| *boxed));
+        queued
     }
 
     /// Reports to the Raft core that messages to a store could not be delivered.

@@ -85,9 +85,7 @@ impl<E: Engine> Peer<E> {
         self.publish(context.now.monotonic);
         let absent = Error::RegionNotFound { region_id };
         let mut waiting: Vec<_> = self.parked.drain(..).collect();
-        waiting.extend(self.writes.take());
-        waiting.extend(self.reads.take_unconfirmed());
-        waiting.extend(self.admin.waiting.take().map(|boxed| *boxed));
+        waiting.extend(self.take_queued());
         waiting.extend(self.transfer.take().map(|transfer| transfer.pending));
         let replies = waiting.into_iter().map(|pending| pending.reply);
         let reads = self.reads.take_confirmed().into_iter();

@@ -23,7 +23,7 @@ use strata_proto::stratapb::{
 use strata_storage::{Cf, ReadView, keys};
 
 /// A snapshot on a region's leader. It is linearizable, unless a tentative one was requested.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub struct RegionSnapshot {
     /// A snapshot of the data engine. Only keys within the region may be read.
     pub view: Arc<dyn ReadView + Send + Sync>,

@@ -262,7 +262,7 @@ pub enum ReadCommand {
 }
 
 /// Result of a request that succeeded.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub enum RegionResponse {
     /// The value of a key, or `None` if it does not exist or has expired.
     Value(Option<Bytes>),
@@ -298,37 +298,6 @@ pub enum RegionResponse {
     Regions(Vec<metapb::Region>),
     /// The request succeeded and has no result.
     Done,
-}
-
-impl fmt::Debug for RegionResponse {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            RegionResponse::Value(value) => f.debug_tuple("Value").field(value).finish(),
-            RegionResponse::Ttl(seconds) => f.debug_tuple("Ttl").field(seconds).finish(),
-            RegionResponse::Pairs(pairs) => f.debug_tuple("Pairs").field(pairs).finish(),
-            RegionResponse::PairsWithTtls(pairs, ttls) => (pairs, ttls).fmt(f),
-            RegionResponse::Page(page) => page.fmt(f),
-            RegionResponse::Checksum {
-                crc64,
-                pairs,
-                bytes,
-            } => f
-                .debug_struct("Checksum")
-                .field("crc64", crc64)
-                .field("pairs", pairs)
-                .field("bytes", bytes)
-                .finish(),
-            RegionResponse::Written(outcomes) => f.debug_tuple("Written").field(outcomes).finish(),
-            RegionResponse::Snapshot(snapshot) => write!(f, "Snapshot(term {})", snapshot.term),
-            RegionResponse::System(_) => f.write_str("System"),
-            RegionResponse::SystemWritten(bytes) => {
-                f.debug_tuple("SystemWritten").field(bytes).finish()
-            }
-            RegionResponse::Region(region) => f.debug_tuple("Region").field(region).finish(),
-            RegionResponse::Regions(regions) => f.debug_tuple("Regions").field(regions).finish(),
-            RegionResponse::Done => f.write_str("Done"),
-        }
-    }
 }
 
 /// The outcome of one command in an entry. It is the same on every replica.

@@ -18,8 +18,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use crc::{CRC_64_XZ, Crc, Digest};
 use strata_proto::metapb::Region;
-use strata_proto::stratapb::{RaftApplyState, RawSpace};
-use strata_storage::{Cf, Direction, Engine, ReadView, RecordKind, keys, raw_value, record};
+use strata_proto::stratapb::RawSpace;
+use strata_storage::{Direction, Engine, ReadView, keys, raw_value, read_apply_state};
 
 use crate::fatal::ReadError;
 use crate::request::changes::RegionSnapshot;
@@ -410,12 +410,7 @@ impl<V: ReadView> Reader<'_, V> {
         if let Some(clock_ms) = self.clock_ms.get() {
             return Ok(clock_ms);
         }
-        let state: Option<RaftApplyState> = record::get(
-            self.view,
-            Cf::Raft,
-            RecordKind::RaftApplyState,
-            &keys::apply_state(self.region.id),
-        )?;
+        let state = read_apply_state(self.view, self.region.id)?;
         let clock_ms = state.map_or(0, |state| state.region_clock_ms);
         self.clock_ms.set(Some(clock_ms));
         Ok(clock_ms)

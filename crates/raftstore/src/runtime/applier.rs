@@ -25,7 +25,7 @@ use strata_storage::Engine;
 use super::clock;
 use super::inbox::Inbox;
 use super::readers::Readers;
-use super::threads::{GATHER_BYTES, stop_process};
+use super::threads::{GATHER_BYTES, or_stop};
 use crate::apply::ApplyShard;
 use crate::fatal::ApplyError;
 use crate::message::apply::{Applied, ApplyOutput, ApplyTask};
@@ -92,10 +92,7 @@ impl<E: Engine> Applier<E> {
     }
 
     fn write_at_once(&self, computed: &Computed) -> bool {
-        match computed.output.write_at_once(&self.kv) {
-            Ok(written) => written,
-            Err(error) => stop_process(&self.logger, &error.to_string()),
-        }
+        or_stop(&self.logger, computed.output.write_at_once(&self.kv))
     }
 
     fn compute(&self, tasks: Vec<ApplyTask>) -> Computed {
@@ -106,21 +103,15 @@ impl<E: Engine> Applier<E> {
     }
 
     fn computed(&self, begun: Duration, result: Result<ApplyOutput, ApplyError>) -> Computed {
-        match result {
-            Ok(output) => {
-                for (reply, _) in &output.replies {
-                    reply.timeline.enter(Stage::ApplyWrite, begun);
-                }
-                Computed { begun, output }
-            }
-            Err(cause) => stop_process(&self.logger, &cause.to_string()),
+        let output = or_stop(&self.logger, result);
+        for (reply, _) in &output.replies {
+            reply.timeline.enter(Stage::ApplyWrite, begun);
         }
+        Computed { begun, output }
     }
 
     fn write(&self, computed: &Computed) {
-        if let Err(error) = computed.output.write(&self.kv) {
-            stop_process(&self.logger, &error.to_string());
-        }
+        or_stop(&self.logger, computed.output.write(&self.kv));
     }
 
     /// Finishes a batch that has been written: delivers its replies and passes its reads to the

@@ -19,7 +19,7 @@ use strata_storage::{Engine, EngineError, Engines};
 
 use super::clock;
 use super::inbox::Inbox;
-use super::threads::{send_job_response, stop_process};
+use super::threads::{or_stop, send_job_responses};
 use crate::message::job::{JobDone, RegionJob};
 use crate::worker::log_gc::LogGcWorker;
 use crate::worker::region::WorkerError;
@@ -69,26 +69,16 @@ pub(super) fn run_log_gc_worker<E: Engine>(
             Err(RecvTimeoutError::Disconnected) => return,
         }
         jobs.try_iter().for_each(|job| worker.push(&job));
-        match worker.step_flushes() {
-            Ok(done) => (done.into_iter()).for_each(|done| send_job_response(inboxes, done)),
-            Err(cause) => stop_process(logger, &cause.to_string()),
-        }
+        send_job_responses(inboxes, or_stop(logger, worker.step_flushes()));
         let mut has_deleted = pace.check_log_size();
-        match pace.round(&mut worker, limits) {
-            Ok(done) => {
-                has_deleted |= !done.is_empty();
-                done.into_iter()
-                    .for_each(|done| send_job_response(inboxes, done));
-            }
-            Err(cause) => stop_process(logger, &cause.to_string()),
-        }
+        let done = or_stop(logger, pace.round(&mut worker, limits));
+        has_deleted |= !done.is_empty();
+        send_job_responses(inboxes, done);
         let now = clock::monotonic();
         reclaim_at = reclaim_at.or(has_deleted.then_some(now + RECLAIM_DELAY));
         if reclaim_at.is_some_and(|at| at <= now) {
-            match engines.raft.reclaim(worker.has_work()) {
-                Ok(is_more) => reclaim_at = is_more.then_some(now),
-                Err(error) => stop_process(logger, &error.to_string()),
-            }
+            let is_more = or_stop(logger, engines.raft.reclaim(worker.has_work()));
+            reclaim_at = is_more.then_some(now);
         }
     }
 }

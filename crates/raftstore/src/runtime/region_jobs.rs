@@ -16,7 +16,7 @@ use strata_storage::snapshot::{SnapshotEngine, SnapshotError, total_bytes};
 
 use super::clock;
 use super::inbox::Inbox;
-use super::threads::{send_job_response, stop_process};
+use super::threads::{or_stop, send_job_responses};
 use crate::message::job::{JobDone, RegionJob};
 use crate::metrics::StoreMetrics;
 use crate::snapshot_transfer::RateLimit;
@@ -103,15 +103,10 @@ pub(super) fn run_region_worker<E: SnapshotEngine>(
         jobs.try_iter().for_each(|job| worker.push(job));
         let now = clock::monotonic();
         let budget_bytes = pace.budget_bytes * usize::from(pace.wait(now).is_zero());
-        match worker.step(now, budget_bytes) {
-            Ok(done) => {
-                pace.on_read(clock::monotonic(), worker.take_read_bytes());
-                job_log.note(clock::monotonic(), &worker, done.as_ref());
-                done.into_iter()
-                    .for_each(|done| send_job_response(inboxes, done));
-            }
-            Err(cause) => stop_process(logger, &cause.to_string()),
-        }
+        let done = or_stop(logger, worker.step(now, budget_bytes));
+        pace.on_read(clock::monotonic(), worker.take_read_bytes());
+        job_log.note(clock::monotonic(), &worker, done.as_ref());
+        send_job_responses(inboxes, done);
     }
 }
 

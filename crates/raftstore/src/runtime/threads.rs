@@ -23,6 +23,11 @@ pub fn stop_process(logger: &Logger, why: &str) -> ! {
     std::process::abort()
 }
 
+/// Returns the value of a result whose error is fatal.
+pub(super) fn or_stop<T>(logger: &Logger, result: Result<T, impl ToString>) -> T {
+    result.unwrap_or_else(|error| stop_process(logger, &error.to_string()))
+}
+
 /// A guard that stops the process if its thread or task panics, because a panic means that an
 /// invariant was broken.
 pub(super) struct PanicGuard {
@@ -40,8 +45,10 @@ impl Drop for PanicGuard {
 }
 
 /// Sends a worker's response to the region's shard.
-pub(super) fn send_job_response(inboxes: &[Inbox], done: JobDone) {
-    send_event(inboxes, done.region_id(), ShardEvent::JobDone(done));
+pub(super) fn send_job_responses(inboxes: &[Inbox], all: impl IntoIterator<Item = JobDone>) {
+    for done in all {
+        send_event(inboxes, done.region_id(), ShardEvent::JobDone(done));
+    }
 }
 
 /// Sends an event to the shard of a region.

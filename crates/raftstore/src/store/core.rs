@@ -75,21 +75,14 @@ impl<E: SnapshotEngine> StoreCore<E> {
         system: &Arc<dyn SystemStateMachine>,
         now: Now,
     ) -> Result<Self, LoadError> {
-        let metrics = Arc::new(StoreMetrics::default());
-        let mut fsm = StoreFsm::new(store_id, snapshots.clone());
         let LoadedStore {
+            fsm,
             shards,
             apply_shards,
-            local_regions,
+            gate,
+            metrics,
             held_logs,
-        } = fsm.load(options, &engines, system, &metrics, now)?;
-        let gate = Gate::new(
-            store_id,
-            options.clone(),
-            local_regions,
-            engines.kv.clone(),
-            metrics.clone(),
-        );
+        } = StoreFsm::load(store_id, options, &engines, system, snapshots.clone(), now)?;
         Ok(StoreCore {
             engines,
             snapshots,

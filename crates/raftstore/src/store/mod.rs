@@ -37,6 +37,7 @@ use strata_storage::{
 };
 
 use crate::apply::ApplyShard;
+use crate::gate::Gate;
 use crate::held_logs::HeldLogs;
 use crate::journal::Journal;
 use crate::local_regions::{
@@ -110,34 +111,22 @@ pub struct StoreFsm<E: SnapshotEngine> {
 }
 
 /// The components of a store after loading.
-pub struct LoadedStore<E: Engine> {
+pub struct LoadedStore<E: SnapshotEngine> {
+    /// The store FSM.
+    pub fsm: StoreFsm<E>,
     /// The raft shards with their peers.
     pub shards: Vec<Shard<E>>,
     /// The apply shards with their regions.
     pub apply_shards: Vec<ApplyShard>,
-    /// The regions.
-    pub local_regions: Arc<LocalRegionsCell>,
+    /// The gate, which also has the regions.
+    pub gate: Gate<E>,
+    /// The metrics that all components share.
+    pub metrics: Arc<StoreMetrics>,
     /// Limits on the logs that are retained for recovering followers.
     pub held_logs: Arc<HeldLogs>,
 }
 
 impl<E: SnapshotEngine> StoreFsm<E> {
-    /// Creates the FSM for a store. `snapshots` manages the store's snapshot files.
-    pub fn new(store_id: u64, snapshots: SnapshotManager<E::Files>) -> Self {
-        StoreFsm {
-            store_id,
-            raft_shards: 1,
-            local_regions: Arc::default(),
-            reservations: Reservations::new(snapshots),
-            creations: Creations::new(
-                store_id,
-                &StoreOptions::default(),
-                Arc::default(),
-                Box::new(|_| Ok(None)),
-            ),
-        }
-    }
-
     /// Handles a request and returns its responses.
     pub fn handle(&mut self, now: Now, request: StoreRequest) -> Vec<StoreResponse> {
         match request {
@@ -212,15 +201,7 @@ impl<E: SnapshotEngine> StoreFsm<E> {
                 self.retry_held(now)
             }
             StoreRequest::Unknown { message } => {
-                let (local_regions, reserved) =
-                    (self.local_regions.load(), self.reservations.regions());
-                let covered = Covered {
-                    local_regions: &local_regions,
-                    reserved: &reserved,
-                };
-                let responses = self.creations.on_unknown(now, covered, message);
-                self.publish_creating(&local_regions);
-                responses
+                self.create(|creations, covered| creations.on_unknown(now, covered, message))
             }
             StoreRequest::Destroyed { region } => {
                 self.reservations.release(region.id);
@@ -236,13 +217,25 @@ impl<E: SnapshotEngine> StoreFsm<E> {
     /// Retries the buffered messages for peers that do not exist yet, because the key ranges of
     /// those peers may have become free.
     fn retry_held(&mut self, now: Now) -> Vec<StoreResponse> {
+        self.create(|creations, covered| creations.retry_held(now, covered))
+    }
+
+    /// Runs a step that may create peers, and publishes which ones are being created.
+    fn create(
+        &mut self,
+        step: impl FnOnce(&mut Creations, Covered<'_>) -> Vec<StoreResponse>,
+    ) -> Vec<StoreResponse> {
         let (local_regions, reserved) = (self.local_regions.load(), self.reservations.regions());
         let covered = Covered {
             local_regions: &local_regions,
             reserved: &reserved,
         };
-        let responses = self.creations.retry_held(now, covered);
-        self.publish_creating(&local_regions);
+        let responses = step(&mut self.creations, covered);
+        let creating = self.creations.creating();
+        if local_regions.creating != creating {
+            let next = local_regions.with_creating(local_regions.generation + 1, creating);
+            self.local_regions.swap(next);
+        }
         responses
     }
 
@@ -320,15 +313,6 @@ impl<E: SnapshotEngine> StoreFsm<E> {
         (self.creations).response(region_id, ShardEvent::Absorbed { region_id })
     }
 
-    /// Publishes the set of peers that are waiting for their first snapshot, if it has changed.
-    fn publish_creating(&self, local_regions: &LocalRegions) {
-        let creating = self.creations.creating();
-        if local_regions.creating != creating {
-            let next = local_regions.with_creating(local_regions.generation + 1, creating);
-            self.local_regions.swap(next);
-        }
-    }
-
     /// Updates a region in `LocalRegions`, or adds the region of a newly created peer. Does nothing
     /// if the region is unchanged. Returns whether any range may have changed.
     fn set_region(&mut self, region: Arc<Region>, peer: PeerRecord) -> bool {
@@ -381,30 +365,39 @@ impl<E: SnapshotEngine> StoreFsm<E> {
         !same_range
     }
 
-    /// Loads every region and assigns the peers to shards.
+    /// Loads every region and assigns the peers to shards. `snapshots` manages the store's snapshot files.
     ///
     /// # Errors
     /// See [`LoadError`]. The process must stop.
     pub fn load(
-        &mut self,
+        store_id: u64,
         options: &StoreOptions,
         engines: &Engines<E>,
         system: &Arc<dyn SystemStateMachine>,
-        metrics: &Arc<StoreMetrics>,
+        snapshots: SnapshotManager<E::Files>,
         now: Now,
     ) -> Result<LoadedStore<E>, LoadError> {
+        let metrics = Arc::new(StoreMetrics::default());
+        let tombstone_of = tombstones_in(engines.kv.clone());
+        let fsm = StoreFsm {
+            store_id,
+            raft_shards: options.raft_shards,
+            local_regions: Arc::default(),
+            reservations: Reservations::new(snapshots),
+            creations: Creations::new(store_id, options, metrics.clone(), tombstone_of),
+        };
         let held_logs = Arc::new(HeldLogs::new(options.held_log_bytes_max));
         let mut shards: Vec<Shard<E>> = (0..options.raft_shards)
             .map(|index| {
                 let (options, engines) = (options.clone(), engines.clone());
                 let (metrics, held_logs) = (metrics.clone(), held_logs.clone());
-                Shard::new(index, self.store_id, options, engines, metrics, held_logs)
+                Shard::new(index, store_id, options, engines, metrics, held_logs)
             })
             .collect();
         let mut apply_shards: Vec<ApplyShard> = (0..options.apply_shards)
             .map(|_| {
                 ApplyShard::new(
-                    self.store_id,
+                    store_id,
                     options.max_apply_batch_bytes,
                     system.clone(),
                     metrics.clone(),
@@ -412,8 +405,6 @@ impl<E: SnapshotEngine> StoreFsm<E> {
             })
             .collect();
         let mut entries = Vec::new();
-        let tombstone_of = tombstones_in(engines.kv.clone());
-        self.creations = Creations::new(self.store_id, options, metrics.clone(), tombstone_of);
         let StoredRegions {
             live,
             tombstones,
@@ -426,7 +417,7 @@ impl<E: SnapshotEngine> StoreFsm<E> {
         }
         for region in live {
             let region = Arc::new(region);
-            let (mut peer, entry) = self.load_peer(options, engines, &region, now)?;
+            let (mut peer, entry) = fsm.load_peer(options, engines, &region, now)?;
             let apply_shard = &mut apply_shards[apply_shard_of(region.id, options.apply_shards)];
             apply_shard.add_region(region.clone(), *peer.apply_state());
             if let Some(recorded) = merges.get(&region.id) {
@@ -438,7 +429,6 @@ impl<E: SnapshotEngine> StoreFsm<E> {
             entries.push(entry);
         }
         check_overlap(&entries)?;
-        self.raft_shards = options.raft_shards;
         let mut regions = LocalRegions::new(1, entries);
         let journal = Journal::open(&engines.kv, now.monotonic);
         let mut journal = journal.map_err(strata_storage::Error::from)?;
@@ -447,11 +437,14 @@ impl<E: SnapshotEngine> StoreFsm<E> {
         for shard in &mut apply_shards {
             shard.journal = regions.journal.clone();
         }
-        self.local_regions.swap(regions);
+        fsm.local_regions.swap(regions);
+        let (regions, kv) = (fsm.local_regions.clone(), engines.kv.clone());
         Ok(LoadedStore {
+            fsm,
             shards,
             apply_shards,
-            local_regions: self.local_regions.clone(),
+            gate: Gate::new(store_id, options.clone(), regions, kv, metrics.clone()),
+            metrics,
             held_logs,
         })
     }

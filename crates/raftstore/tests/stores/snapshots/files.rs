@@ -243,19 +243,11 @@ fn two_snapshots_at_the_same_index_can_both_be_reserved() {
 /// Creates a second `StoreFsm` on the engines of store `id`, which a test can drive directly.
 fn store_fsm(cluster: &Cluster, id: u64) -> (StoreFsm<MemEngine>, Arc<LocalRegionsCell>) {
     let node = &cluster.nodes[&id];
-    let mut fsm = StoreFsm::new(id, node.core.snapshots().clone());
     let system: Arc<dyn SystemStateMachine> = Arc::new(common::Journal);
-    let metrics = node.core.metrics();
-    let loaded = fsm
-        .load(
-            &cluster.options,
-            &node.engines,
-            &system,
-            metrics,
-            cluster.clock(id),
-        )
-        .unwrap();
-    (fsm, loaded.local_regions)
+    let (snapshots, now) = (node.core.snapshots().clone(), cluster.clock(id));
+    let loaded =
+        StoreFsm::load(id, &cluster.options, &node.engines, &system, snapshots, now).unwrap();
+    (loaded.fsm, loaded.gate.local_regions().clone())
 }
 
 /// Generates a snapshot on `from`, copies its files to `to`, and returns its Raft message.
