@@ -1,6 +1,6 @@
 //! Classifies refusals. TiKV's protocol carries them as text, so this module matches on it.
 
-use crate::TxnError;
+use crate::{Error, TxnError};
 use strata_proto::PERMISSION_DENIED;
 use strata_proto::refusal::*;
 
@@ -29,6 +29,12 @@ pub enum Refusal {
     TtlTooLong,
     /// The disks are too full for new values.
     DiskFull,
+    /// API v1 is transactional, so a region can be split only at an encoded key.
+    SplitKeyUnencoded,
+    /// The node accepts only TLS, and the client has no certificates.
+    NeedsTls,
+    /// The cluster is new, and has not formed yet.
+    Bootstrapping,
 }
 
 /// A store also reports these within a denial.
@@ -58,11 +64,25 @@ const MEANINGS: &[(Refusal, &[Wording])] = &[
     (Refusal::TooLarge, &[TOO_LARGE]),
     (Refusal::CannotAdd, &[CANNOT_ADD]),
     (Refusal::TtlTooLong, &[TTL_TOO_LONG]),
+    (Refusal::SplitKeyUnencoded, &[SPLIT_KEY_UNENCODED]),
 ];
 
+impl Error {
+    /// Returns the reason of a refusal, if it is one that programs can act on. A client retries some
+    /// refusals, so [`Error::Exhausted`] can have a reason too.
+    pub fn refusal(&self) -> Option<Refusal> {
+        match self {
+            Self::Exhausted { last, .. } if BOOTSTRAPPING.matches(last) => {
+                Some(Refusal::Bootstrapping)
+            }
+            Self::Exhausted { last, .. } if last.contains(ONLY_TLS) => Some(Refusal::NeedsTls),
+            _ => TxnError::from(self.clone()).refusal(),
+        }
+    }
+}
+
 impl TxnError {
-    /// Returns the reason of a refusal, if it is one that programs can act on. To classify an
-    /// [`Error`](crate::Error), convert it first.
+    /// Returns the reason of a refusal, if it is one that programs can act on.
     pub fn refusal(&self) -> Option<Refusal> {
         let message = match self {
             Self::TooLarge => return Some(Refusal::TooLarge),
@@ -85,7 +105,6 @@ impl TxnError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Error;
     use crate::txn::feed::FeedError;
 
     fn of(message: &str) -> Option<Refusal> {
@@ -125,8 +144,35 @@ mod tests {
                 DiskFull,
             ),
             ("a TTL of 9 s exceeds the limit of 8 s", TtlTooLong),
+            (
+                "API v1 keys are transactional in this cluster: a split key must be an encoded key",
+                SplitKeyUnencoded,
+            ),
         ] {
             assert_eq!(of(message), Some(refusal), "{message}");
+        }
+    }
+
+    #[test]
+    fn refusal_that_outlasts_the_retries_is_classified() {
+        for (last, refusal) in [
+            (format!("a:1: {ONLY_TLS}"), Some(Refusal::NeedsTls)),
+            (
+                BOOTSTRAPPING.about("a:1: ", ""),
+                Some(Refusal::Bootstrapping),
+            ),
+            ("a:1: connection refused".to_owned(), None),
+        ] {
+            let (attempts, waited) = Default::default();
+            assert_eq!(
+                Error::Exhausted {
+                    attempts,
+                    waited,
+                    last
+                }
+                .refusal(),
+                refusal
+            );
         }
     }
 

@@ -2,7 +2,6 @@
 
 use crate::error::{Error, first_line};
 use std::time::Duration;
-use strata_proto::PERMISSION_DENIED;
 use strata_proto::refusal::{OTHER_CLUSTER, OTHER_CLUSTER_HERE};
 
 /// Maximum size of a gRPC message, which may hold a whole batch. The stores' own limits are much
@@ -36,8 +35,7 @@ pub(crate) fn is_final(status: &tonic::Status) -> bool {
 
 /// If the status is a refusal by access control, returns the corresponding error.
 pub(crate) fn denial(status: &tonic::Status) -> Option<Error> {
-    let is_denied = status.code() == tonic::Code::PermissionDenied
-        && status.message().starts_with(PERMISSION_DENIED);
+    let is_denied = status.code() == tonic::Code::PermissionDenied && !is_http2_error(status);
     is_denied.then(|| Error::refused(status.message()))
 }
 
@@ -108,7 +106,10 @@ mod tests {
             h2::Reason::CANCEL,
         ] {
             let status = tonic::Status::from_error(h2::Error::from(reason).into());
-            assert!(!is_final(&status), "{status:?}");
+            assert!(
+                !is_final(&status) && denial(&status).is_none(),
+                "{status:?}"
+            );
         }
         assert!(is_final(&tonic::Status::resource_exhausted("too large")));
         assert!(is_final(&tonic::Status::permission_denied("not here")));

@@ -7,16 +7,15 @@
 use crate::budget::RetryBudget;
 use crate::channels;
 use crate::environment::simulate;
-use crate::error::first_line;
 use crate::rpc;
 use crate::scheduler::ATTEMPT_TIMEOUT;
 use crate::{Error, Result, Scheduler};
 use std::time::Duration;
+use strata_proto::pdpb;
 use strata_proto::pdpb::pd_client::PdClient;
-use strata_proto::refusal::OTHER_CLUSTER;
-use strata_proto::{PERMISSION_DENIED, pdpb};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
+use tonic::Status;
 
 /// A timestamp allocated by the scheduler. Timestamps increase strictly across the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -103,16 +102,20 @@ impl Timestamps {
                     }
                     return taken;
                 }
-                Some(Err(message)) if message.starts_with(PERMISSION_DENIED) => {
+                Some(Err(status)) if let Some(denied) = rpc::denial(&status) => {
                     self.stream = None;
+                    return Err(denied);
+                }
+                Some(Err(status)) if rpc::is_other_cluster(&status) => {
+                    self.stream = None;
+                    let message = format!(
+                        "the scheduler on {}: {}",
+                        self.leader,
+                        rpc::describe(&status)
+                    );
                     return Err(Error::Refused { message });
                 }
-                Some(Err(reason)) if OTHER_CLUSTER.matches(&reason) => {
-                    self.stream = None;
-                    let message = format!("the scheduler on {}: {reason}", self.leader);
-                    return Err(Error::Refused { message });
-                }
-                Some(Err(reason)) => reason,
+                Some(Err(status)) => rpc::describe(&status),
                 None => format!("no timestamp within {time:?}"),
             };
             let reason = self.scheduler.record_failure(&self.leader, reason);
@@ -167,14 +170,13 @@ impl Timestamps {
     }
 
     /// Requests timestamps on the stream, which it opens if necessary.
-    async fn attempt(&mut self, count: u32) -> std::result::Result<pdpb::TsoResponse, String> {
+    async fn attempt(&mut self, count: u32) -> tonic::Result<pdpb::TsoResponse> {
         let address = &self.leader;
         if let Some(simulator) = self.scheduler.environment().simulator() {
             self.stream = Some(Stream::Simulated);
             return simulate!(simulator, address, Timestamps(count), ATTEMPT_TIMEOUT)
                 .await
-                .map(tonic::Response::into_inner)
-                .map_err(|status| rpc::describe(&status));
+                .map(tonic::Response::into_inner);
         }
         let request = pdpb::TsoRequest {
             header: Some(self.scheduler.header()),
@@ -184,27 +186,25 @@ impl Timestamps {
         if self.stream.is_none() {
             self.stream = Some(open(&self.scheduler, address, request).await?);
         } else if let Some(Stream::Grpc { requests, .. }) = &self.stream {
-            requests
-                .send(request)
-                .await
-                .map_err(|_| "the timestamp stream ended".to_string())?;
+            requests.send(request).await.map_err(|_| ended())?;
         }
         let Some(Stream::Grpc { responses, .. }) = &mut self.stream else {
-            return Err("no timestamp stream".into());
+            return Err(ended());
         };
-        match responses.message().await {
-            Ok(Some(response)) => match response
-                .header
-                .as_ref()
-                .and_then(|head| head.error.as_ref())
-            {
-                None => Ok(response),
-                Some(error) => Err(first_line(&error.message)),
-            },
-            Ok(None) => Err("the timestamp stream ended".into()),
-            Err(status) => Err(rpc::describe(&status)),
+        let response = responses.message().await?.ok_or_else(ended)?;
+        match response
+            .header
+            .as_ref()
+            .and_then(|head| head.error.as_ref())
+        {
+            None => Ok(response),
+            Some(error) => Err(Status::unavailable(&error.message)),
         }
     }
+}
+
+fn ended() -> Status {
+    Status::unavailable("the timestamp stream ended")
 }
 
 /// Opens a stream to the leader and sends the first request.
@@ -212,20 +212,16 @@ async fn open(
     scheduler: &Scheduler,
     address: &str,
     first: pdpb::TsoRequest,
-) -> std::result::Result<Stream, String> {
+) -> tonic::Result<Stream> {
     let channel = scheduler
         .channels()
         .to(address)
-        .map_err(|error| error.to_string())?;
+        .map_err(|error| Status::unavailable(error.to_string()))?;
     let (requests, queue) = mpsc::channel(1);
-    requests
-        .send(first)
-        .await
-        .map_err(|_| "the timestamp stream ended".to_string())?;
+    requests.send(first).await.map_err(|_| ended())?;
     let responses = PdClient::new(channel)
         .tso(ReceiverStream::new(queue))
-        .await
-        .map_err(|status| rpc::describe(&status))?
+        .await?
         .into_inner();
     Ok(Stream::Grpc {
         requests,

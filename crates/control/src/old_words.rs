@@ -60,6 +60,12 @@ pub(crate) fn found_nobody(refusal: &str) -> bool {
     refusal.contains("cannot reach the new node") && !others.iter().any(|it| refusal.contains(it))
 }
 
+/// Returns whether a node has refused a call because it does not lead region 1, and knows no leader.
+#[must_use]
+pub fn is_not_leader(refusal: &str) -> bool {
+    refusal.contains("is not leader")
+}
+
 /// Classifies the state of a repair in a node's summary.
 #[must_use]
 pub fn repair_remedy(repair: &str) -> RepairRemedy {

@@ -41,8 +41,42 @@ const UNHEARD: [Condition; 3] = [
 const UNREACHABLE: &str = "clients on this machine need the addresses that the nodes advertise: if this \
     persists, make them reachable from here, or restart the nodes with another --advertise-addr";
 
+/// What has kept a node from serving a page, as far as it decides the advice. Of several, the first in
+/// this order is the most useful to name.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Obstacle {
+    /// The node refuses callers with these certificates, or without any.
+    Forbidden,
+    /// The node's store was removed.
+    Removed,
+    /// The process does not speak HTTP. A node that waits to join responds with its incarnation instead.
+    NotHttp,
+    /// Any other failure.
+    Other,
+}
+
+/// Why a page could not be fetched.
+#[derive(Debug, Clone, thiserror::Error)]
+#[error("{text}")]
+pub struct PageError {
+    /// What to decide by.
+    pub obstacle: Obstacle,
+    /// One line for the user.
+    pub text: String,
+}
+
+impl Obstacle {
+    /// Returns an error with this obstacle.
+    pub fn because(self, text: impl ToString) -> PageError {
+        PageError {
+            obstacle: self,
+            text: text.to_string(),
+        }
+    }
+}
+
 /// A node's `/status` and `/why`, or the reasons why they could not be fetched.
-pub type Pages = (Result<StatusPage, String>, Result<WhyPage, String>);
+pub type Pages = (Result<StatusPage, PageError>, Result<WhyPage, PageError>);
 
 /// The machine from which the nodes are asked.
 pub trait Asker: Clock {
@@ -272,7 +306,7 @@ struct Responses {
     responded: Vec<Diagnosis>,
     /// The nodes that know that they were removed. They serve no diagnosis.
     removed: Vec<Diagnosis>,
-    errors: BTreeMap<String, String>,
+    errors: BTreeMap<String, PageError>,
     /// The addresses at which a node of another cluster has responded. Each also has an error.
     foreign: BTreeSet<String>,
 }
@@ -332,7 +366,8 @@ impl Responses {
         let status = status.unwrap_or_default();
         if !status.may_belong_to(self.cluster_id) {
             self.foreign.insert(address.clone());
-            self.errors.insert(address, OTHER_CLUSTER_HERE.to_owned());
+            self.errors
+                .insert(address, Obstacle::Other.because(OTHER_CLUSTER_HERE));
             return BTreeMap::new();
         }
         let mut found = Diagnosis {
@@ -383,7 +418,7 @@ impl Responses {
             best.warnings.push(format!(
                 "node {id} at {address} is not responding to this machine: {error}"
             ));
-            best.unreachable.insert(address, error.clone());
+            best.unreachable.insert(address, error.to_string());
         }
         if !best.unreachable.is_empty() {
             best.warnings.push(UNREACHABLE.to_owned());
@@ -401,7 +436,7 @@ pub async fn survey(
     asker: &impl Asker,
     endpoints: &[String],
     connection_flags: &str,
-) -> Result<Diagnosis, String> {
+) -> Result<Diagnosis, PageError> {
     let noticed_at = asker.now() + NOTICE_TIME;
     let all = Responses::collect(asker, endpoints).await;
     let error_of = |address| Some(format!("{address}: {}", all.errors.get(address)?));
@@ -413,7 +448,12 @@ pub async fn survey(
     };
     let current = all.responded.iter().filter(is_current);
     let Some(mut best) = current.clone().max_by_key(|one| one.rank()).cloned() else {
-        return Err(Vec::from_iter(endpoints.iter().filter_map(error_of)).join("; "));
+        let errors = endpoints
+            .iter()
+            .filter_map(|address| all.errors.get(address));
+        let obstacle = errors.map(|error| error.obstacle).min();
+        let text = Vec::from_iter(endpoints.iter().filter_map(error_of)).join("; ");
+        return Err(obstacle.unwrap_or(Obstacle::Other).because(text));
     };
     all.compare(asker, &mut best, noticed_at).await;
     for other in current.clone() {

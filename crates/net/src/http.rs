@@ -21,7 +21,8 @@ type BoxError = Box<dyn Error + Send + Sync>;
 /// Returns the status and body of a page. Invalid UTF-8 in the body is replaced.
 ///
 /// # Errors
-/// There was no complete HTTP response within `time`, or its body exceeds 4 MiB.
+/// There was no complete HTTP response within `time`, or its body exceeds 4 MiB. The kind is
+/// [`io::ErrorKind::Unsupported`] if a process accepted the connection, but did not speak HTTP.
 pub async fn http_get(
     address: &str,
     path: &str,
@@ -77,10 +78,17 @@ fn explain(error: &(dyn Error + 'static)) -> io::Error {
             return io::Error::other(format!("the response exceeds {} MiB", BODY_BYTES_MAX >> 20));
         }
         if cause.downcast_ref().is_some_and(hyper::Error::is_parse) {
-            return io::Error::other("the response is not HTTP");
+            return io::Error::new(io::ErrorKind::Unsupported, "the response is not HTTP");
         }
     }
-    io::Error::other(error.to_string())
+    // Bytes that arrive before the request is sent cancel it, instead of failing to parse.
+    let kind = match error.downcast_ref::<hyper::Error>() {
+        Some(error) if error.is_canceled() || error.is_incomplete_message() => {
+            io::ErrorKind::Unsupported
+        }
+        _ => io::ErrorKind::Other,
+    };
+    io::Error::new(kind, error.to_string())
 }
 
 #[cfg(test)]

@@ -7,9 +7,10 @@ use std::time::{Duration, UNIX_EPOCH};
 use strata_backup::Time;
 use strata_client::internal::moment::LOCAL_CLOCK;
 use strata_client::txn::ApiVersion;
-use strata_client::{CertificateFiles, Options, RawClient, Scheduler, Security, TxnClient};
+use strata_client::{
+    CertificateFiles, Options, RawClient, Refusal, Scheduler, Security, TxnClient,
+};
 use strata_diagnosis::flags::quote;
-use strata_proto::refusal::BOOTSTRAPPING;
 use tokio::task::JoinSet;
 
 /// The timeout for the cluster's first response is `--timeout` divided by this number. A short
@@ -96,20 +97,30 @@ pub async fn connect_with(global: &Global, options: Options) -> Result<RawClient
     };
     let security = security(global)?;
     wait_for_resolver(global, &global.endpoints).await?;
-    match Scheduler::connect_with(&global.endpoints, first_call, security.clone()).await {
-        Ok(first) => Ok(RawClient::new(first.with_options(options))),
-        Err(strata_client::Error::Exhausted { last, .. }) if BOOTSTRAPPING.matches(&last) => {
-            Err(Failure::error(format!(
+    let error = match Scheduler::connect_with(&global.endpoints, first_call, security.clone()).await
+    {
+        Ok(first) => return Ok(RawClient::new(first.with_options(options))),
+        Err(error) => error,
+    };
+    let strata_client::Error::Exhausted { last, .. } = &error else {
+        return Err(error.into());
+    };
+    Err(Failure::error(match error.refusal() {
+        Some(Refusal::Bootstrapping) => {
+            format!(
                 "a node responded, but its cluster has not formed yet ({last}): see `strata why`"
-            )))
+            )
         }
-        Err(strata_client::Error::Exhausted { last, .. }) => Err(Failure::error(format!(
+        refusal => format!(
             "no node responded at {} ({last}): {}",
             global.endpoints.join(","),
-            advice(security.as_deref(), &last, START_ADVICE)
-        ))),
-        Err(error) => Err(error.into()),
-    }
+            advice(
+                security.as_deref(),
+                refusal == Some(Refusal::NeedsTls),
+                START_ADVICE
+            )
+        ),
+    }))
 }
 
 /// Creates a transactional client that shares the scheduler's connections.
@@ -122,14 +133,12 @@ pub fn transactions(scheduler: &Scheduler, api: Api) -> TxnClient {
 
 /// Returns the advice to print when no node responds. With TLS the advice differs, because the
 /// nodes may be running and only the TLS handshake may be failing.
-pub fn advice(security: Option<&Security>, error: &str, without_tls: &'static str) -> String {
+pub fn advice(security: Option<&Security>, needs_tls: bool, without_tls: &'static str) -> String {
     const WITH_TLS: &str = "check the certificates, the nodes' logs and --endpoints";
     match security.map(certificate_defect) {
         Some(Some(defect)) => format!("{defect}; {WITH_TLS}"),
         Some(None) => WITH_TLS.to_owned(),
-        None if error.contains(strata_proto::refusal::ONLY_TLS) => {
-            "specify --ca-path, --cert-path and --key-path".to_owned()
-        }
+        None if needs_tls => "specify --ca-path, --cert-path and --key-path".to_owned(),
         None => without_tls.to_owned(),
     }
 }

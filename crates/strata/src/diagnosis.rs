@@ -5,26 +5,17 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use strata_client::Security;
-use strata_diagnosis::survey::{Asker, Clock, Diagnosis, Pages, survey};
+use strata_diagnosis::survey::{Asker, Clock, Diagnosis, PageError, Pages, survey};
 use tokio::time::Instant;
 
 use crate::args::Global;
 use crate::exit::Failure;
-use crate::http_get::{explained_page, json_page};
+use crate::http_get::json_page;
 use crate::{connect, output};
 
-/// The advice for the case that [`may_be_joining`] recognizes.
+/// The advice for an endpoint that does not speak HTTP, such as a node that has not joined yet.
 pub const JOINING_ADVICE: &str =
     "if the node is still waiting to join, its log says why; or specify others with --endpoints";
-
-/// Returns whether the endpoints' errors suggest a node that has not joined yet. Such a node
-/// responds to every connection with its incarnation instead of HTTP. The error depends on those
-/// bytes, and on whether they arrive before the request is sent.
-pub fn may_be_joining(errors: &str) -> bool {
-    ["not HTTP", "connection closed", "operation was canceled"]
-        .iter()
-        .any(|error| errors.contains(error))
-}
 
 struct Machine<'a> {
     global: &'a Global,
@@ -53,7 +44,7 @@ impl Asker for Machine<'_> {
         let security = self.security.as_deref();
         tokio::join!(
             json_page(address, "/status", time, security),
-            explained_page(address, "/why", time, security)
+            json_page(address, "/why", time, security)
         )
     }
 }
@@ -64,7 +55,7 @@ impl Asker for Machine<'_> {
 ///
 /// # Errors
 /// If the TLS flags are invalid, or no endpoint is resolved in time.
-pub async fn diagnose(global: &Global) -> Result<Result<Diagnosis, String>, Failure> {
+pub async fn diagnose(global: &Global) -> Result<Result<Diagnosis, PageError>, Failure> {
     let machine = Machine {
         global,
         security: connect::security(global)?,

@@ -7,10 +7,9 @@ use serde::de::DeserializeOwned;
 use std::time::Duration;
 use strata_client::Security;
 use strata_diagnosis::pages::status::StatusPage;
+use strata_diagnosis::survey::{Obstacle, PageError};
 use strata_proto::refusal::OTHER_CLUSTER_HERE;
 
-/// The error of [`explained_page`] for a removed node.
-pub const STORE_REMOVED: &str = "its store was removed";
 /// The reason for a refusal is truncated to this length.
 const REASON_CHARS_MAX: usize = 200;
 
@@ -23,10 +22,13 @@ pub async fn http_get(
     path: &str,
     time: Duration,
     security: Option<&Security>,
-) -> Result<(u16, String), String> {
+) -> Result<(u16, String), PageError> {
     let address = strata_client::normalize_endpoint(address).unwrap_or_else(|_| address.to_owned());
     let response = strata_net::http_get(&address, path, time, security).await;
-    response.map_err(|error| error.to_string())
+    response.map_err(|error| match error.kind() {
+        std::io::ErrorKind::Unsupported => Obstacle::NotHttp.because(error),
+        _ => Obstacle::Other.because(error),
+    })
 }
 
 /// Fetches a page and parses it as JSON.
@@ -38,36 +40,16 @@ pub async fn json_page<T: DeserializeOwned>(
     path: &str,
     time: Duration,
     security: Option<&Security>,
-) -> Result<T, String> {
+) -> Result<T, PageError> {
     match http_get(address, path, time, security).await? {
         (200, body) => parse(&body),
-        (status, _) => Err(format!("HTTP status {status}")),
-    }
-}
-
-/// Like [`json_page`], but for a page that may be unavailable because the node's store was removed
-/// or the node's version is too old.
-///
-/// # Errors
-/// Same as [`json_page`]. In those two cases, the message names the cause instead of the HTTP
-/// status.
-pub async fn explained_page<T: DeserializeOwned>(
-    address: &str,
-    path: &str,
-    time: Duration,
-    security: Option<&Security>,
-) -> Result<T, String> {
-    match http_get(address, path, time, security).await? {
-        (200, body) => parse(&body),
-        (403, body) => Err(format!(
-            "HTTP 403: {}",
-            crate::text::escape(
-                String::from_iter(body.trim().chars().take(REASON_CHARS_MAX)).as_bytes()
-            )
-        )),
-        (410, _) => Err(STORE_REMOVED.to_owned()),
-        (404, _) => Err("its version does not support this request".to_owned()),
-        (status, _) => Err(format!("HTTP {status}")),
+        (403, body) => {
+            let reason = String::from_iter(body.trim().chars().take(REASON_CHARS_MAX));
+            let reason = crate::text::escape(reason.as_bytes());
+            Err(Obstacle::Forbidden.because(format!("HTTP 403: {reason}")))
+        }
+        (410, _) => Err(Obstacle::Removed.because("its store was removed")),
+        (status, _) => Err(Obstacle::Other.because(format!("HTTP status {status}"))),
     }
 }
 
@@ -81,8 +63,8 @@ pub async fn member_page<T>(
     address: &str,
     time: Duration,
     security: Option<&Security>,
-    page: impl Future<Output = Result<T, String>>,
-) -> Result<T, String> {
+    page: impl Future<Output = Result<T, PageError>>,
+) -> Result<T, PageError> {
     let (status, page) = tokio::join!(json_page(address, "/status", time, security), page);
     if let Ok(status) = &status {
         check_cluster(status, cluster_id)?;
@@ -94,10 +76,10 @@ pub async fn member_page<T>(
 ///
 /// # Errors
 /// The node belongs to another cluster.
-pub fn check_cluster(status: &StatusPage, cluster_id: Option<u64>) -> Result<(), String> {
+pub fn check_cluster(status: &StatusPage, cluster_id: Option<u64>) -> Result<(), PageError> {
     match status.may_belong_to(cluster_id) {
         true => Ok(()),
-        false => Err(OTHER_CLUSTER_HERE.to_owned()),
+        false => Err(Obstacle::Other.because(OTHER_CLUSTER_HERE)),
     }
 }
 
@@ -105,9 +87,9 @@ pub fn check_cluster(status: &StatusPage, cluster_id: Option<u64>) -> Result<(),
 ///
 /// # Errors
 /// The body is not JSON, or a field has the wrong type.
-pub fn parse<T: DeserializeOwned>(body: &str) -> Result<T, String> {
+pub fn parse<T: DeserializeOwned>(body: &str) -> Result<T, PageError> {
     // Going through a `Value` avoids compiling a text parser for each type.
     serde_json::from_str(body)
         .and_then(serde_json::from_value)
-        .map_err(|error| error.to_string())
+        .map_err(|error| Obstacle::Other.because(error))
 }

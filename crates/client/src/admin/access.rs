@@ -62,7 +62,7 @@ impl Admin {
                 Client::change_access,
             )
             .await;
-        response.map_err(|error| match name_missing(error, "the grant") {
+        response.map_err(|error| match name_missing(error) {
             Error::NotFound(name) if is_removal && was_lost => Error::Unknown {
                 last: format!("{name} does not exist, but an attempt whose response was lost may have removed it"),
             },
@@ -149,7 +149,10 @@ impl Admin {
                     Client::change_keyspace,
                 )
                 .await;
-            let response = response.map_err(|error| name_missing(error, "the keyspace"))?;
+            let response = response.map_err(|error| match error {
+                Error::NotFound(_) => Error::NotFound(format!("keyspace {:?}", request.name)),
+                error => error,
+            })?;
             if response.waits_for.is_empty() {
                 return Ok(response);
             }
@@ -170,12 +173,12 @@ impl Admin {
 }
 
 /// Replaces the text of an [`Error::NotFound`] with just the name of the missing item. The variant
-/// is meant to hold only a name, but a node sends the whole message "NAME does not exist". If the
-/// message has another form, `fallback` is used as the name.
-fn name_missing(error: Error, fallback: &str) -> Error {
+/// is meant to hold only a name, but a node sends the whole message "NAME does not exist". Only
+/// the message for a missing grant has another form.
+fn name_missing(error: Error) -> Error {
     let Error::NotFound(message) = &error else {
         return error;
     };
     let name = message.strip_suffix(" does not exist");
-    Error::NotFound(name.unwrap_or(fallback).to_owned())
+    Error::NotFound(name.unwrap_or("the grant").to_owned())
 }

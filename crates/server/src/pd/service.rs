@@ -127,8 +127,9 @@ impl PdService {
     /// the addresses of the remaining nodes.
     fn check_not_removed(&self) -> Result<(), Status> {
         match self.control.cluster().is_removed() {
-            true => Err(Status::unavailable(
+            true => Err(forwarding::not_leader(
                 STORE_REMOVED.about("this node is not leader of the scheduler", ""),
+                None,
             )),
             false => Ok(()),
         }

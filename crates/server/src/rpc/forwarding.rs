@@ -1,14 +1,14 @@
 //! The wire format of calls to the leader of region 1, and of their errors.
 //!
 //! A header marks a call that one node forwards to another. If the receiving node is not the
-//! leader, it refuses the call. If it knows the leader, it names that store in the error's
-//! metadata.
+//! leader, it refuses the call. The error's metadata says so, and names the leader's store if
+//! that is known.
 
 use std::error::Error as _;
 use std::sync::Arc;
 use std::time::Duration;
 
-use strata_control::{Call, CallError, Control, Origin, Reply, SystemCall};
+use strata_control::{Call, CallError, Control, Origin, Reply, SystemCall, old_words};
 use strata_proto::rpc::{Method, Rpc, Timeout};
 use strata_proto::stratapb::Role;
 use strata_proto::unary::{AnyMessage, Received};
@@ -18,10 +18,9 @@ use tonic::{Code, Request, Response, Status};
 use super::handlers::{Handlers, RpcResult};
 use crate::security::FORWARDED;
 
-/// The key in an error's metadata that holds the store ID of region 1's leader.
+/// The key in an error's metadata that holds the store ID of region 1's leader, or nothing if it is
+/// unknown. It marks the error as [`CallError::NotLeader`].
 const LEADER: &str = "strata-leader";
-/// Clients and other nodes recognize [`CallError::NotLeader`] by this text in the error message.
-const NOT_LEADER: &str = "is not leader";
 
 /// Adds a handler for each call of the control plane that has none yet. It passes the call on
 /// unchanged. PD's calls and those of clients get none, because they need checks of their own.
@@ -104,19 +103,22 @@ pub(crate) fn marked<T>(message: T) -> Request<T> {
 /// Converts a `CallError` to a gRPC status.
 pub(crate) fn status(error: CallError) -> Status {
     let code = match error {
-        CallError::NotLeader(_) | CallError::Unreachable(_) | CallError::Unavailable(_) => {
-            Code::Unavailable
-        }
+        CallError::NotLeader(leader) => return not_leader(error.to_string(), leader),
+        CallError::Unreachable(_) | CallError::Unavailable(_) => Code::Unavailable,
         CallError::Pending(_) => Code::Aborted,
         CallError::Invalid(_) => Code::InvalidArgument,
         CallError::NotFound(_) => Code::NotFound,
         CallError::Exhausted(_) => Code::ResourceExhausted,
         CallError::Unsupported(_) => Code::Unimplemented,
     };
-    let mut status = Status::new(code, error.to_string());
-    if let CallError::NotLeader(Some(leader)) = error {
-        status.metadata_mut().insert(LEADER, leader.into());
-    }
+    Status::new(code, error.to_string())
+}
+
+/// Returns the status with which a node sends the caller to the leader of region 1.
+pub(crate) fn not_leader(message: String, leader: Option<u64>) -> Status {
+    let mut status = Status::unavailable(message);
+    let hint = leader.map_or(MetadataValue::from_static(""), MetadataValue::from);
+    status.metadata_mut().insert(LEADER, hint);
     status
 }
 
@@ -125,7 +127,7 @@ pub(crate) fn call_error(status: Status) -> CallError {
     let text = status.message().to_owned();
     let hint = status.metadata().get(LEADER);
     match status.code() {
-        Code::Unavailable if hint.is_some() || text.contains(NOT_LEADER) => {
+        Code::Unavailable if hint.is_some() || old_words::is_not_leader(&text) => {
             CallError::NotLeader(hint.and_then(|hint| hint.to_str().ok()?.parse().ok()))
         }
         // A status with a `source` error was created by this node's gRPC client. A status without a
@@ -143,6 +145,16 @@ pub(crate) fn call_error(status: Status) -> CallError {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn unknown_leader_is_recognized_without_words_and_from_the_last_release() {
+        for status in [
+            not_leader("any words".to_owned(), None),
+            Status::unavailable("this node is not leader of the scheduler"),
+        ] {
+            assert_eq!(call_error(status), CallError::NotLeader(None));
+        }
+    }
 
     #[test]
     fn leader_errors_round_trip_through_a_grpc_status() {

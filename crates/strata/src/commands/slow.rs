@@ -9,11 +9,12 @@ use futures::future::join_all;
 use serde_json::{Value, json};
 use strata_diagnosis::pages::slow::{SlowPage, SlowRequest};
 use strata_diagnosis::pages::status::StatusPage;
+use strata_diagnosis::survey::{Obstacle, PageError};
 
 use crate::args::{Global, SlowArgs};
 use crate::diagnosis::diagnose;
 use crate::exit::{Failure, Outcome};
-use crate::http_get::{check_cluster, explained_page, json_page, member_page};
+use crate::http_get::{check_cluster, json_page, member_page};
 use crate::{connect, output, text};
 
 /// Timeout for a node's list. It is short because nodes serve it from memory.
@@ -28,7 +29,7 @@ struct Node {
     /// `None` for an endpoint that neither responds nor has a member's address.
     store_id: Option<u64>,
     address: String,
-    page: Result<SlowPage, String>,
+    page: Result<SlowPage, PageError>,
 }
 
 pub async fn run(global: &Global, args: &SlowArgs) -> Outcome {
@@ -45,7 +46,7 @@ pub async fn run(global: &Global, args: &SlowArgs) -> Outcome {
     let Some(page) = nodes.iter().find_map(|node| node.page.as_ref().ok()) else {
         let advice = connect::advice(
             connect::security(global)?.as_deref(),
-            &errors.concat(),
+            failed().any(|(_, error)| error.obstacle == Obstacle::Forbidden),
             "specify other nodes with --endpoints",
         );
         return Err(Failure::error(format!(
@@ -58,7 +59,7 @@ pub async fn run(global: &Global, args: &SlowArgs) -> Outcome {
     }
     let all = newest_first(&nodes);
     let (shown, omitted) = all.split_at(args.limit.get().min(all.len()));
-    let missing = failed().map(|(node, error)| json!({ "store_id": node.store_id, "address": node.address, "error": error }));
+    let missing = failed().map(|(node, error)| json!({ "store_id": node.store_id, "address": node.address, "error": error.text }));
     let json = json!({
         "threshold_ms": page.threshold_ms,
         "requests": Vec::from_iter(shown.iter().map(|request| to_json(request, args.hex))),
@@ -94,9 +95,8 @@ pub async fn run(global: &Global, args: &SlowArgs) -> Outcome {
 async fn query(global: &Global) -> Result<Vec<Node>, Failure> {
     let security = connect::security(global)?;
     let security = security.as_deref();
-    let list = async |address: &str| {
-        explained_page::<SlowPage>(address, "/slow", PAGE_TIMEOUT, security).await
-    };
+    let list =
+        async |address: &str| json_page::<SlowPage>(address, "/slow", PAGE_TIMEOUT, security).await;
     let listed = connect::listed_nodes(global).await?;
     let endpoints = listed.iter().map(async |address| {
         let (status, page) = tokio::join!(
@@ -237,7 +237,7 @@ mod tests {
     fn lists_are_merged_despite_old_nodes_and_malformed_entries() {
         let pages = [
             Ok(json!({ "requests": [{ "at_ms": 1 }, 7, { "at_ms": 3 }] })),
-            Err("its version does not support this request".to_owned()),
+            Err(Obstacle::Other.because("HTTP status 404")),
             Ok(json!({ "requests": [{ "at_ms": 2 }] })),
         ];
         let nodes = pages.map(|page| Node {

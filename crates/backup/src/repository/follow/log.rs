@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use strata_client::Refusal;
 use strata_client::internal::feed::{FeedError, Round, Sink};
 use strata_keys::ends_before;
-use strata_proto::PERMISSION_DENIED;
 use strata_proto::stratapb::{ArchiveHeader, FeedPage, FeedSpace, Version1Use};
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -225,8 +225,13 @@ impl<S: Source> Follower<'_, S> {
                 Err(
                     error @ (Error::Client(_) | Error::Txn(_) | Error::Feed(FeedError::Txn(_))),
                 ) => {
+                    let refusal = match &error {
+                        Error::Client(cause) => cause.refusal(),
+                        Error::Txn(cause) | Error::Feed(FeedError::Txn(cause)) => cause.refusal(),
+                        _ => None,
+                    };
                     // One denial may come from a store whose policy is outdated.
-                    if error.to_string().contains(PERMISSION_DENIED)
+                    if matches!(refusal, Some(Refusal::Denied | Refusal::NoKeyspace))
                         && denied_since.get_or_insert(began).elapsed() >= self.options.patience
                     {
                         return Err(error);

@@ -54,10 +54,10 @@ fn describe(unconfirmed: &Unconfirmed) -> Vec<String> {
 fn failure(error: strata_client::Error) -> Failure {
     match &error {
         strata_client::Error::NotFound(name) => {
-            let command = match name.starts_with("keyspace") || name == "the keyspace" {
-                true => "keyspace",
-                false if name.starts_with("token") => "token",
-                false => "user",
+            let command = match error.refusal() {
+                Some(strata_client::Refusal::NoKeyspace) => "keyspace",
+                _ if name.starts_with("token") => "token",
+                _ => "user",
             };
             Failure::No(format!("{error}: see `strata {command} list`"))
         }

@@ -11,7 +11,6 @@ use strata_access::{DEFAULT_KEYSPACE, KEYSPACE_ID_MAX};
 use strata_client::internal::past::{begin_read, created};
 use strata_client::txn::{Snapshot, TxnResult};
 use strata_client::{Keyspace, RawClient, Scan, Transaction, TxnClient, TxnError};
-use strata_proto::PERMISSION_DENIED;
 use strata_proto::stratapb::UsageScope;
 
 /// The lookup for a hint may take `--timeout` divided by this number.
@@ -187,7 +186,7 @@ impl Connection<'_> {
         };
         self.global.cert_path.is_some()
             && (self.raw.admin().usage(Some(scope)).await)
-                .is_err_and(|error| error.to_string().contains(PERMISSION_DENIED))
+                .is_err_and(|error| error.refusal() == Some(strata_client::Refusal::Denied))
     }
 
     async fn first_key(&self, keyspace: Option<&str>, is_txn: bool, range: Scan) -> Option<Bytes> {

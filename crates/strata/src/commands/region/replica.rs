@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use std::time::Duration;
 use strata_client::{RegionInfo, Scheduler};
 use strata_diagnosis::pages::region::RegionPage;
+use strata_diagnosis::survey::PageError;
 use strata_proto::metapb::Peer;
 
 /// Timeout for fetching a page. A running node responds much sooner.
@@ -21,7 +22,7 @@ pub struct Replica {
     peer: Peer,
     address: String,
     /// The store's `/debug/regions/ID` page, or the reason why it could not be fetched.
-    state: Result<RegionPage, String>,
+    state: Result<RegionPage, PageError>,
 }
 
 /// Queries each store of a region in turn.
@@ -97,7 +98,7 @@ impl Replica {
                 json["log_room_bytes"] = json!(state.log_room_bytes);
                 json["log_held_for"] = json!(state.log_held_for);
             }
-            Err(reason) => json["error"] = json!(reason),
+            Err(reason) => json["error"] = json!(reason.text),
         }
         json
     }
@@ -179,7 +180,7 @@ mod tests {
     use super::*;
     use crate::http_get::parse;
 
-    fn parsed(page: Value) -> Result<RegionPage, String> {
+    fn parsed(page: Value) -> Result<RegionPage, PageError> {
         parse(&page.to_string())
     }
 
@@ -248,7 +249,7 @@ mod tests {
         let silent = Replica {
             peer,
             address: "a:1".into(),
-            state: Err("refused".into()),
+            state: Err(strata_diagnosis::survey::Obstacle::Other.because("refused")),
         };
         assert_eq!(silent.to_json()["error"], "refused");
         assert_eq!(silent.row().len(), COLUMNS.len());

@@ -1,15 +1,12 @@
 //! `strata region split`: turns an application's keys into region boundaries.
 
 use bytes::Bytes;
-use strata_client::{Error, RawClient, RegionInfo};
+use strata_client::{Error, RawClient, Refusal, RegionInfo};
 use strata_keys::{may_be_boundary, memcomparable};
 
 use super::{look_up, missing, print, routing_key};
 use crate::args::Global;
 use crate::exit::{Failure, Outcome};
-
-/// How a store refuses an unencoded key once API v1 is transactional.
-const UNENCODED: &str = "a split key must be an encoded key";
 
 pub async fn run(
     global: &Global,
@@ -27,7 +24,7 @@ pub async fn run(
     let mut result = admin
         .split_region(id, &encode_unless(&keys, may_be_boundary))
         .await;
-    if matches!(&result, Err(Error::Refused { message }) if message.contains(UNENCODED)) {
+    if result.as_ref().err().and_then(Error::refusal) == Some(Refusal::SplitKeyUnencoded) {
         let encoded = encode_unless(&keys, memcomparable::is_encoding);
         result = admin.split_region(id, &encoded).await;
     }

@@ -10,7 +10,7 @@ mod regions;
 use crate::args::Global;
 use crate::commands::scheduling;
 use crate::connect::{START_ADVICE, connect};
-use crate::diagnosis::{JOINING_ADVICE, diagnose, may_be_joining};
+use crate::diagnosis::{JOINING_ADVICE, diagnose};
 use crate::exit::{Failure, Outcome};
 use crate::{figures, output};
 pub use health::Observed;
@@ -21,7 +21,7 @@ use std::pin::pin;
 use std::time::Duration;
 use strata_diagnosis::findings::{Finding, Kind, Remedy, describe_backups, describe_topology};
 use strata_diagnosis::pages::why::FindingEntry;
-use strata_diagnosis::survey::Diagnosis;
+use strata_diagnosis::survey::{Diagnosis, Obstacle};
 use strata_proto::metapb::Store;
 use strata_proto::stratapb::{
     BackupLag, FailureDomains, SchedulingResponse, StatusResponse, StoreStatus, Topology,
@@ -87,7 +87,7 @@ pub async fn run(global: &Global) -> Outcome {
     };
     let is_joining = diagnosis
         .as_ref()
-        .is_err_and(|errors| may_be_joining(errors));
+        .is_err_and(|error| error.obstacle == Obstacle::NotHttp);
     let diagnosis = diagnosis.ok();
     let listed = diagnosis.iter().flat_map(Diagnosis::findings);
     let mut found: Vec<Finding> = listed.filter_map(FindingEntry::known).collect();

@@ -13,7 +13,7 @@ use strata_client::{RawClient, RegionInfo, Security};
 use strata_diagnosis::findings::{Kind, Remedy};
 use strata_diagnosis::pages::region::{RegionPage, SampledCall, SampledWrite};
 use strata_diagnosis::pages::why::FindingEntry;
-use strata_diagnosis::survey::Diagnosis;
+use strata_diagnosis::survey::{Diagnosis, Obstacle};
 use strata_proto::stratapb::SchedulingResponse;
 use tokio::time::{Instant, sleep};
 
@@ -23,7 +23,7 @@ use crate::commands::scheduling;
 use crate::connect::{self, connect};
 use crate::diagnosis;
 use crate::exit::{Context, Failure, Outcome};
-use crate::http_get::{STORE_REMOVED, explained_page, member_page};
+use crate::http_get::{json_page, member_page};
 use crate::{output, text};
 
 /// Timeout for fetching a page. It is short because nodes serve their pages from memory.
@@ -61,8 +61,8 @@ async fn cluster(global: &Global, checks: bool) -> Outcome {
     let best = result.map_err(|errors| {
         let advice = connect::advice(
             security.as_deref(),
-            &errors,
-            advice_without_diagnosis(&errors),
+            errors.obstacle == Obstacle::Forbidden,
+            advice_without_diagnosis(errors.obstacle),
         );
         Failure::error(format!("no node returned a diagnosis ({errors}): {advice}"))
     })?;
@@ -76,13 +76,11 @@ async fn cluster(global: &Global, checks: bool) -> Outcome {
     Ok(())
 }
 
-fn advice_without_diagnosis(errors: &str) -> &'static str {
-    if errors.contains(STORE_REMOVED) {
-        "specify the current nodes with --endpoints, and stop the removed one"
-    } else if diagnosis::may_be_joining(errors) {
-        diagnosis::JOINING_ADVICE
-    } else {
-        "start a node, or specify others with --endpoints"
+fn advice_without_diagnosis(obstacle: Obstacle) -> &'static str {
+    match obstacle {
+        Obstacle::Removed => "specify the current nodes with --endpoints, and stop the removed one",
+        Obstacle::NotHttp => diagnosis::JOINING_ADVICE,
+        Obstacle::Forbidden | Obstacle::Other => "start a node, or specify others with --endpoints",
     }
 }
 
@@ -205,7 +203,7 @@ async fn of_key(global: &Global, key: &[u8], args: &WhyArgs) -> Outcome {
     let security = client.scheduler().security().map(Arc::as_ref);
     connect::wait_for_resolver(global, std::slice::from_ref(&address)).await?;
     let path = format!("/debug/regions/{}", region.region.id);
-    let page = explained_page(&address, &path, PAGE_TIMEOUT, security);
+    let page = json_page(&address, &path, PAGE_TIMEOUT, security);
     let cluster_id = Some(client.scheduler().cluster_id());
     let state: RegionPage = member_page(cluster_id, &address, PAGE_TIMEOUT, security, page)
         .await

@@ -10,7 +10,7 @@ use strata_diagnosis::observer::SHARE_INTERVAL;
 use strata_diagnosis::pages::status::StatusPage;
 use strata_diagnosis::replicas::{REMOVED, ReplicaCounter};
 use strata_diagnosis::summary::{check, summarize};
-use strata_diagnosis::survey::{Asker, Diagnosis, Pages, survey};
+use strata_diagnosis::survey::{Asker, Diagnosis, Obstacle, Pages, survey};
 use strata_diagnosis::{Evidence, Observer};
 use strata_proto::stratapb::NodeSummary;
 
@@ -80,7 +80,7 @@ impl Asker for SimDialer {
         let handler = |node: Arc<Node>, _| -> BoxFuture<'static, _> {
             Box::pin(async move {
                 let why = match node.control.cluster().is_removed() {
-                    true => Err(REMOVED.to_owned()),
+                    true => Err(Obstacle::Removed.because(REMOVED)),
                     false => Ok(evaluate(&node).page()),
                 };
                 (Ok(StatusPage::of(&node.control)), why)
@@ -90,7 +90,8 @@ impl Asker for SimDialer {
             Some(callee) => call(&self.0, callee, time, handler).await.ok(),
             None => None,
         };
-        response.unwrap_or_else(|| (Err("no response".to_owned()), Err("no response".to_owned())))
+        let silence = || Obstacle::Other.because("no response");
+        response.unwrap_or_else(|| (Err(silence()), Err(silence())))
     }
 }
 

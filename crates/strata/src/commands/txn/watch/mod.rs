@@ -10,7 +10,6 @@ use serde_json::json;
 use strata_client::internal::moment::LOCAL_CLOCK;
 use strata_client::txn::{Version, WatchEvent, WatchOptions};
 use strata_client::{Timestamp, TxnClient, TxnError};
-use strata_proto::PERMISSION_DENIED;
 
 use super::key_or_prefix;
 use crate::args::{Format, Global, Moment, WatchArgs};
@@ -75,13 +74,13 @@ pub async fn run(global: &Global, space: Space<'_>, args: &WatchArgs) -> Outcome
     let shows_resolved = global.format == Format::Json || !std::io::stdout().is_terminal();
     let mut had_grant = false;
     // Deleting a keyspace first removes its grants.
-    let explain = |error: TxnError, had_grant| match error {
-        TxnError::Refused(reason) if had_grant && reason.starts_with(PERMISSION_DENIED) => {
+    let explain = |error: TxnError, had_grant| match (error.refusal(), error) {
+        (Some(strata_client::Refusal::Denied), TxnError::Refused(reason)) if had_grant => {
             TxnError::Refused(format!(
                 "{reason}: the grant was revoked, or the keyspace was deleted"
             ))
         }
-        other => other,
+        (_, other) => other,
     };
     while let Some(event) = events
         .try_next()
