@@ -5,6 +5,7 @@
 
 use crate::Connection;
 use crate::rpc::{MESSAGE_BYTES_MAX, timed};
+use futures::FutureExt;
 use futures::future::{BoxFuture, Either, select};
 use futures::stream::BoxStream;
 use std::net::SocketAddr;
@@ -83,7 +84,7 @@ impl Lost {
 
 /// What a client runs on. The default is tokio and gRPC, which costs one branch per use.
 #[derive(Clone, Default)]
-pub(crate) struct Environment(Option<Arc<Simulated>>);
+pub struct Environment(Option<Arc<Simulated>>);
 
 struct Simulated {
     simulator: Arc<dyn Simulator>,
@@ -107,14 +108,21 @@ impl Environment {
         self.0.as_ref().map(|simulated| &*simulated.simulator)
     }
 
-    pub(crate) fn now(&self) -> Instant {
+    /// Returns the monotonic time.
+    pub fn now(&self) -> Instant {
         match &self.0 {
             None => Instant::now(),
             Some(simulated) => simulated.origin + simulated.simulator.now(),
         }
     }
 
-    pub(crate) async fn sleep_until(&self, at: Instant) {
+    /// Completes after `time`.
+    pub fn sleep(&self, time: Duration) -> impl Future<Output = ()> {
+        self.sleep_until(self.now() + time)
+    }
+
+    /// Completes once [`Self::now`] has reached `at`.
+    pub async fn sleep_until(&self, at: Instant) {
         match &self.0 {
             None => tokio::time::sleep_until(at).await,
             Some(simulated) => simulated.sleep_until(at).await,
@@ -122,7 +130,7 @@ impl Environment {
     }
 
     /// Returns the output of `future`, or `None` if it takes longer than `time`.
-    pub(crate) async fn timeout<F: Future>(&self, time: Duration, future: F) -> Option<F::Output> {
+    pub async fn timeout<F: Future>(&self, time: Duration, future: F) -> Option<F::Output> {
         let Some(simulated) = &self.0 else {
             return tokio::time::timeout(time, future).await.ok();
         };
@@ -132,7 +140,22 @@ impl Environment {
         }
     }
 
-    /// Runs a task in the background, on the current runtime unless another is given.
+    /// Runs a task in the background, even if the returned future is dropped. That future yields the
+    /// task's output, or `None` if the task has panicked.
+    pub fn start<F>(&self, task: F) -> impl Future<Output = Option<F::Output>> + use<F>
+    where
+        F: Future<Output: Send> + Send + 'static,
+    {
+        let Some(simulator) = self.simulator() else {
+            return Either::Left(tokio::spawn(task).map(Result::ok));
+        };
+        let (sender, output) = tokio::sync::oneshot::channel();
+        simulator.spawn(Box::pin(task.map(|value| drop(sender.send(value)))));
+        Either::Right(output.map(Result::ok))
+    }
+
+    /// Runs a task in the background, on the current runtime unless another is given. Its requests
+    /// name the same [`HTTP_CLIENT`] as the caller's.
     pub(crate) fn spawn(
         &self,
         runtime: Option<&Handle>,

@@ -7,7 +7,7 @@ use strata_proto::stratapb::data_command::Body;
 
 pub use crate::admin::usage::usage_report;
 pub use crate::connection::OwnNode;
-pub use crate::environment::HTTP_CLIENT;
+pub use crate::environment::{Environment, HTTP_CLIENT};
 pub use crate::scheduler::connect::{acting_for, connect_inside};
 pub use crate::txn::client::with_backend;
 pub use crate::txn::conditional::write_or_report;
@@ -44,7 +44,7 @@ pub mod selection {
 /// Runs a client with the simulator's clock, executor and transport.
 pub mod simulation {
     pub use crate::environment::{Lost, Reply, Request, Requests, Response, Responses, Simulator};
-    pub use crate::simulation::{connect, keyspace, txn_backend};
+    pub use crate::simulation::{environment, keyspace, scheduler, txn_backend};
 }
 
 /// Executes any operation on a key exactly once, and returns the store's whole answer.

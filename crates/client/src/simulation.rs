@@ -3,34 +3,29 @@
 use crate::environment::{Environment, Simulator};
 use crate::txn::backend::Backend;
 use crate::txn::grpc::Grpc;
-use crate::{Keyspace, Options, RawClient, Result, Scheduler};
+use crate::{Keyspace, Options, Result, Scheduler};
 use std::sync::Arc;
 
-/// Connects to a simulated cluster.
-///
-/// # Errors
-/// Same as [`RawClient::connect`].
-pub async fn connect(
-    simulator: Arc<dyn Simulator>,
-    endpoints: &[String],
-    options: Options,
-) -> Result<RawClient> {
-    let scheduler = Scheduler::new_in(Environment::simulated(simulator), endpoints, options, None)?;
-    scheduler.members().await?;
-    Ok(RawClient::new(scheduler))
-}
-
-/// Returns the production backend of transactions for a simulated cluster, without calling a node.
+/// Returns a client of a simulated cluster, without calling a node.
 ///
 /// # Errors
 /// The list of endpoints is empty or invalid.
-pub fn txn_backend(
+pub fn scheduler(
     simulator: Arc<dyn Simulator>,
     endpoints: &[String],
     options: Options,
-) -> Result<Box<dyn Backend>> {
-    let scheduler = Scheduler::new_in(Environment::simulated(simulator), endpoints, options, None)?;
-    Ok(Box::new(Grpc::start(scheduler)))
+) -> Result<Scheduler> {
+    Scheduler::new_in(Environment::simulated(simulator), endpoints, options, None)
+}
+
+/// Returns the clock and executor of a client.
+pub fn environment(scheduler: &Scheduler) -> Environment {
+    scheduler.environment().clone()
+}
+
+/// Returns the production backend of transactions.
+pub fn txn_backend(scheduler: Scheduler) -> Box<dyn Backend> {
+    Box::new(Grpc::start(scheduler))
 }
 
 /// Returns the keyspace with this ID, without looking it up.

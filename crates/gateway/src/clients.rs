@@ -49,11 +49,11 @@ struct User {
 }
 
 impl Users {
-    pub(crate) fn new(settings: &Settings) -> Self {
+    pub(crate) fn new(settings: &Settings, node: Option<Scheduler>) -> Self {
         Self {
             own_node: settings.node.clone(),
             security: settings.security.clone(),
-            node: Mutex::default(),
+            node: Mutex::new(node),
             by_name: Mutex::default(),
         }
     }

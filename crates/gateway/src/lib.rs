@@ -8,6 +8,8 @@
 //! * Of all errors, only `unknown` may have written.
 //! * Bodies, responses, watch buffers and waiting callers hold their share of a budget until they are
 //!   freed.
+//! * Watches and waits for keys also run in the simulator. They therefore take their clock and executor
+//!   from the client's `Environment`, and each `select!` of theirs is `biased`.
 
 mod body;
 mod browser;
@@ -103,14 +105,14 @@ impl Gateway {
             wait_memory::caller_bytes(&head, user.is_some()),
         );
         // A commit that ended with its caller's connection would leave its locks behind.
-        let task = tokio::spawn(async move {
+        let task = self.environment.clone().start(async move {
             let client = head.extensions.get().copied();
             HTTP_CLIENT
                 .scope(client, route::serve(&self, slot, user, head, body))
                 .await
         });
         task.await
-            .unwrap_or_else(|_| Err(Code::Unknown.because("the request was interrupted")))
+            .unwrap_or_else(|| Err(Code::Unknown.because("the request was interrupted")))
     }
 }
 

@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use strata_client::TxnClient;
-use strata_client::internal::delete_expired_lock;
+use strata_client::internal::{Environment, delete_expired_lock};
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::sleep;
 
@@ -45,11 +45,11 @@ pub(crate) struct Reaper {
 type Entry = (u64, oneshot::Sender<()>);
 
 impl Reaper {
-    pub(crate) fn new(memory_bytes: usize) -> Arc<Self> {
+    pub(crate) fn new(environment: &Environment, memory_bytes: usize) -> Arc<Self> {
         Arc::new(Self {
             locks: Mutex::default(),
             memory: Arc::new(Semaphore::new(memory_bytes.min(Semaphore::MAX_PERMITS))),
-            checks: Turns::new(CHECKS_MAX),
+            checks: Turns::new(environment, CHECKS_MAX),
         })
     }
 

@@ -53,6 +53,7 @@ impl Slot {
     pub(crate) async fn interrupted(&self, gateway: &Gateway) -> Problem {
         let (mut caller, mut stopping) = (self.caller.clone(), gateway.settings.stopping.clone());
         tokio::select! {
+            biased;
             _ = caller.changed() => {}
             _ = stopping.wait_for(|is_stopping| *is_stopping) => {}
         }

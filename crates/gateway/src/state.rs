@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use strata_client::Scheduler;
+use strata_client::internal::{Environment, simulation};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::Settings;
@@ -29,6 +31,7 @@ const WAITERS_READS_MAX: usize = 32;
 /// Serves the HTTP API of one node.
 pub struct Gateway {
     pub(crate) settings: Settings,
+    pub(crate) environment: Environment,
     pub(crate) users: Users,
     pub(crate) clerks: Clerks,
     pub(crate) hints: Hints,
@@ -51,27 +54,39 @@ pub struct Gateway {
 impl Gateway {
     /// Creates a gateway, which connects to the cluster at its first request.
     pub fn new(settings: Settings) -> Arc<Self> {
+        Self::with_client(settings, None)
+    }
+
+    /// Like [`Self::new`]. Given a client, such as the simulator's, the gateway uses its connections, clock
+    /// and executor instead of `settings.node` and tokio.
+    pub fn with_client(settings: Settings, client: Option<Scheduler>) -> Arc<Self> {
+        let environment = client
+            .as_ref()
+            .map(simulation::environment)
+            .unwrap_or_default();
         let budget = MemoryBudget::new(settings.memory_bytes);
         let watches = Watches::new(
+            &environment,
             settings.memory_bytes / 2,
             settings.wait_bytes,
             settings.is_cut_off.clone(),
         );
         Arc::new(Self {
-            users: Users::new(&settings),
+            users: Users::new(&settings, client),
             clerks: Clerks::default(),
             hints: Hints::new(),
             requests: Arc::new(Semaphore::new(REQUESTS_MAX)),
             waiters: Arc::new(Semaphore::new(WAITERS_MAX)),
-            waiters_reads: Turns::new(WAITERS_READS_MAX),
-            scans: Turns::within(settings.memory_bytes),
-            gets: Turns::within(settings.memory_bytes),
-            histories: HistoryTurns::within(settings.memory_bytes),
+            waiters_reads: Turns::new(&environment, WAITERS_READS_MAX),
+            scans: Turns::within(&environment, settings.memory_bytes),
+            gets: Turns::within(&environment, settings.memory_bytes),
+            histories: HistoryTurns::within(&environment, settings.memory_bytes),
             feeds: Feeds::new(watches.clone()),
             watches,
-            reaper: Reaper::new(settings.memory_bytes / 8),
+            reaper: Reaper::new(&environment, settings.memory_bytes / 8),
             summaries: Summaries::default(),
             budget,
+            environment,
             settings,
         })
     }

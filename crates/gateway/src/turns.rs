@@ -6,8 +6,8 @@
 use std::pin::pin;
 use std::time::Duration;
 
+use strata_client::internal::Environment;
 use tokio::sync::{Semaphore, SemaphorePermit};
-use tokio::time::timeout;
 
 use crate::problem::{Code, Result};
 
@@ -18,26 +18,34 @@ const TURN_TIME: Duration = Duration::from_millis(500);
 /// How long a read may wait for its turn.
 const WAIT_TIME_MAX: Duration = Duration::from_secs(15);
 
-pub(crate) struct Turns(Semaphore);
+pub(crate) struct Turns {
+    free: Semaphore,
+    environment: Environment,
+}
 
 impl Turns {
-    pub(crate) fn new(count: usize) -> Self {
-        Self(Semaphore::new(count))
+    pub(crate) fn new(environment: &Environment, count: usize) -> Self {
+        Self {
+            free: Semaphore::new(count),
+            environment: environment.clone(),
+        }
     }
 
     /// Returns as many turns as results fit in this memory.
-    pub(crate) fn within(memory_bytes: usize) -> Self {
-        Self::new(memory_bytes.div_ceil(RESULT_BYTES))
+    pub(crate) fn within(environment: &Environment, memory_bytes: usize) -> Self {
+        Self::new(environment, memory_bytes.div_ceil(RESULT_BYTES))
     }
 
     /// Waits for a turn, which lasts until it is dropped. The limits on requests and watchers bound the
     /// queue.
     pub(crate) async fn take(&self) -> Result<SemaphorePermit<'_>> {
-        match timeout(WAIT_TIME_MAX, self.0.acquire()).await {
-            Ok(turn) => Ok(turn.expect("the semaphore is never closed")),
-            Err(_) => {
-                Err(Code::Unavailable.because("the node is serving too many reads: try again"))
-            }
+        match self
+            .environment
+            .timeout(WAIT_TIME_MAX, self.free.acquire())
+            .await
+        {
+            Some(turn) => Ok(turn.expect("the semaphore is never closed")),
+            None => Err(Code::Unavailable.because("the node is serving too many reads: try again")),
         }
     }
 
@@ -45,7 +53,7 @@ impl Turns {
     pub(crate) async fn run<T>(&self, read: impl Future<Output = T>) -> Result<T> {
         let turn = self.take().await?;
         let mut read = pin!(read);
-        if let Ok(result) = timeout(TURN_TIME, &mut read).await {
+        if let Some(result) = self.environment.timeout(TURN_TIME, &mut read).await {
             return Ok(result);
         }
         drop(turn);
@@ -68,24 +76,24 @@ pub(crate) struct HistoryTurns {
 }
 
 impl HistoryTurns {
-    pub(crate) fn within(memory_bytes: usize) -> Self {
+    pub(crate) fn within(environment: &Environment, memory_bytes: usize) -> Self {
         let count = (memory_bytes / 2 / HISTORY_BYTES).max(1);
         Self {
-            all: Turns::new(count),
-            prefixes: Turns::new((count - 1).max(1)),
+            all: Turns::new(environment, count),
+            prefixes: Turns::new(environment, (count - 1).max(1)),
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use tokio::time::{Instant, sleep};
+    use tokio::time::{Instant, sleep, timeout};
 
     use super::*;
 
     #[tokio::test(start_paused = true)]
     async fn blocked_scan_delays_the_next_one_for_one_turn() {
-        let scans = Turns::new(1);
+        let scans = Turns::new(&Environment::default(), 1);
         let began = Instant::now();
         let (blocked, waited) = futures::future::join(
             scans.run(sleep(20 * TURN_TIME)),
@@ -98,8 +106,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn scan_that_gets_no_turn_is_unavailable() {
-        let scans = Turns::new(1);
-        let turn = scans.0.acquire().await.unwrap();
+        let scans = Turns::new(&Environment::default(), 1);
+        let turn = scans.free.acquire().await.unwrap();
         let began = Instant::now();
         let refused = timeout(2 * WAIT_TIME_MAX, scans.run(async {})).await;
         assert_eq!(refused.unwrap().unwrap_err().code, Code::Unavailable);

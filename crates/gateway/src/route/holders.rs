@@ -33,7 +33,7 @@ const REST_MAX: Duration = Duration::from_millis(500);
 
 pub(super) async fn list(call: &Call<'_>) -> Result<Response> {
     let prefix = call.query.bytes("prefix").unwrap_or_default();
-    let (list, summary) = match Wait::parse(&call.query)? {
+    let (list, summary) = match Wait::parse(call)? {
         None => read(call, &prefix, None).await?,
         Some(wait) if !call.waiting(changed(call, &prefix, wait)).await? => {
             return Ok(wait.unchanged());

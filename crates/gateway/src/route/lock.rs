@@ -73,7 +73,7 @@ pub(super) async fn acquire(call: &Call<'_>) -> Result<Response> {
     let request: Acquire = body::parse(&call.body)?;
     let ttl = Duration::from_secs(request.ttl.0);
     let Integer(seconds) = request.wait.unwrap_or_default();
-    let wait = (seconds > 0).then(|| deadline(seconds)).transpose()?;
+    let wait = (seconds > 0).then(|| deadline(call, seconds)).transpose()?;
     if request.token.is_none() && request.owner.is_none() {
         return Err(invalid("owner", "given, unless `token` renews the lock"));
     }

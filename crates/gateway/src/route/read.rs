@@ -9,7 +9,6 @@ use http::header::IF_NONE_MATCH;
 use serde::Serialize;
 use strata_client::txn::{Time, Version};
 use strata_client::{Scan, TxnError};
-use tokio::time::Instant;
 
 use super::page::Page;
 use super::time::Reading;
@@ -26,7 +25,7 @@ const LIST_BYTES_MAX: usize = 8 << 20;
 const LIST_BYTES: [usize; 4] = [64 << 10, 256 << 10, 1 << 20, LIST_BYTES_MAX];
 
 pub(super) async fn get(call: &Call<'_>) -> Result<Response> {
-    let Some(wait) = Wait::parse(&call.query)? else {
+    let Some(wait) = Wait::parse(call)? else {
         // A request that waits would keep the memory of this future.
         return Ok(Box::pin(get_now(call)).await?.response);
     };
@@ -43,7 +42,7 @@ pub(super) async fn get(call: &Call<'_>) -> Result<Response> {
             false => wait.after,
         };
         drop(found);
-        let is_over = is_changed && Instant::now() >= wait.deadline;
+        let is_over = is_changed && call.gateway.environment.now() >= wait.deadline;
         if is_over || !call.changed(&range, Wait { after, ..wait }).await? {
             return Ok(wait.unchanged());
         }
@@ -109,7 +108,7 @@ fn is_cached(call: &Call, version: Version) -> bool {
 }
 
 pub(super) async fn scan(call: &Call<'_>) -> Result<Response> {
-    let Some(wait) = Wait::parse(&call.query)? else {
+    let Some(wait) = Wait::parse(call)? else {
         return Box::pin(scan_page(call)).await;
     };
     let range = Page::new(call)?.scan;

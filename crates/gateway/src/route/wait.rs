@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use super::{Call, parse_etag, with_etag};
 use crate::json::Integer;
 use crate::problem::Result;
-use crate::query::{Query, invalid};
+use crate::query::invalid;
 use crate::watch::Feed;
 use crate::{Response, guards};
 
@@ -33,9 +33,13 @@ impl Wait {
     /// Parses a request's parameters `after` and `wait`. Returns `None` if `after` is absent or
     /// empty, which means that the request does not wait for a change. The first request of a
     /// caller's loop has no version yet, and is of that kind.
-    pub(super) fn parse(query: &Query) -> Result<Option<Self>> {
+    pub(super) fn parse(call: &Call) -> Result<Option<Self>> {
+        let query = &call.query;
         let seconds = query.get("wait", "a number of seconds")?;
-        let deadline = deadline(seconds.map_or(WAIT_SECONDS_DEFAULT, |Integer(seconds)| seconds))?;
+        let deadline = deadline(
+            call,
+            seconds.map_or(WAIT_SECONDS_DEFAULT, |Integer(seconds)| seconds),
+        )?;
         let text: String = query.get("after", "a version")?.unwrap_or_default();
         if text.is_empty() {
             return Ok(None);
@@ -56,12 +60,12 @@ impl Wait {
 
 /// Validates the number of seconds in a request's parameter `wait`, and returns the time at which
 /// the request stops waiting.
-pub(super) fn deadline(seconds: u64) -> Result<Instant> {
+pub(super) fn deadline(call: &Call, seconds: u64) -> Result<Instant> {
     if !(1..=WAIT_SECONDS_MAX).contains(&seconds) {
         let expected = format!("from 1 to {WAIT_SECONDS_MAX} seconds");
         return Err(invalid("wait", &expected));
     }
-    Ok(Instant::now() + Duration::from_secs(seconds))
+    Ok(call.gateway.environment.now() + Duration::from_secs(seconds))
 }
 
 impl Call<'_> {

@@ -100,7 +100,8 @@ impl Batch {
             "a batch from {} follows {position}",
             self.from_ts
         );
-        if position == self.from_ts {
+        // Planted fault: repeats the lines that the watcher already has.
+        if position == self.from_ts || strata_planted_faults::planted!(WatcherGetsWholeBatch) {
             return vec![self.text.clone()];
         }
         let mut parts = Vec::new();
@@ -322,11 +323,14 @@ impl WatchLimits for Limits {
     }
 
     fn next_round(&mut self) -> BoxFuture<'_, ()> {
-        self.watches.polls.wait().boxed()
+        self.watches.polls.wait(&self.watches.environment).boxed()
     }
 
     fn next_woken_round(&mut self) -> BoxFuture<'_, ()> {
-        self.watches.woken_rounds.wait().boxed()
+        self.watches
+            .woken_rounds
+            .wait(&self.watches.environment)
+            .boxed()
     }
 
     fn set_at_rest(&mut self, is_at_rest: bool) {

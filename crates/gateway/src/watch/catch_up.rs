@@ -38,7 +38,7 @@ pub(super) fn join(feed: &Arc<Feed>, position: u64) -> mpsc::Receiver<Result<Del
     let period = Timestamp::from_version(position).physical / GROUP_PERIOD_MS;
     let mut groups = feed.groups.lock();
     let members = groups.entry(period).or_insert_with(|| {
-        tokio::spawn(serve(feed.clone(), period));
+        drop(feed.environment().start(serve(feed.clone(), period)));
         Vec::new()
     });
     members.retain(|member| !member.deliveries.is_closed());
@@ -72,7 +72,7 @@ async fn serve(feed: Arc<Feed>, period: i64) {
             // old. Members with later positions may still succeed, so they are dropped without the
             // error, and join again.
             members.retain(|member| member.position == since);
-            return deliver(&mut members, Err(problem)).await;
+            return deliver(feed.environment(), &mut members, Err(problem)).await;
         }
     }
 }
@@ -97,7 +97,7 @@ async fn follow(
     let (mut catch_up, mut delivery) = begun?;
     loop {
         let has_advanced = delivery.0.to_ts > since;
-        deliver(members, Ok(delivery)).await;
+        deliver(feed.environment(), members, Ok(delivery)).await;
         delivery = match while_wanted(members, catch_up.next()).await {
             Some(Ok(next)) => next,
             Some(Err(problem)) if !has_advanced => return Err(problem),
@@ -141,6 +141,7 @@ impl<'a> CatchUp<'a> {
             let mut reading = pin!(catch_up.next());
             let scanning = async {
                 tokio::select! {
+                    biased;
                     delivery = &mut reading => Some(delivery),
                     _ = first_round => None,
                 }

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
+use strata_client::internal::Environment;
 use tokio::sync::watch;
-use tokio::time::timeout;
 
 use super::batch::{BATCH_BYTES, Batches, Role, Source};
 use super::group::Groups;
@@ -56,16 +56,21 @@ impl Feed {
             _memory: memory,
         };
         let role = Role::Feed(flag);
-        tokio::spawn(async move {
+        drop(feed.environment().start(async move {
             let _running = running;
             tokio::select! {
+                biased;
                 () = sender.closed() => {}
                 Err(problem) = fill(&sender, &source, role, &known_ts) => {
                     sender.send_modify(|ring| ring.failure = Some(problem));
                 }
             }
-        });
+        }));
         feed
+    }
+
+    pub(super) fn environment(&self) -> &Environment {
+        &self.source.watches.environment
     }
 
     /// Waits until the feed has completed its first round. Fails if the feed fails, or takes too
@@ -73,8 +78,8 @@ impl Feed {
     pub(super) async fn begun(&self) -> Result<()> {
         let mut ring = self.ring.clone();
         let begun = ring.wait_for(|ring| ring.has_begun || ring.failure.is_some());
-        match timeout(BEGIN_TIME, begun).await {
-            Ok(Ok(ring)) => ring.failure.clone().map_or(Ok(()), Err),
+        match self.environment().timeout(BEGIN_TIME, begun).await {
+            Some(Ok(ring)) => ring.failure.clone().map_or(Ok(()), Err),
             _ => Err(Code::Unavailable
                 .because("the watch did not begin in time: see `strata status`, and try again")),
         }
@@ -91,7 +96,10 @@ async fn fill(
         watches, client, ..
     } = source;
     let since = client.timestamp().await?.version();
-    known_ts.store(since, Relaxed);
+    // Planted fault: claims to know the changes from before the feed began.
+    if !strata_planted_faults::planted!(FeedKnowsEarlierTime) {
+        known_ts.store(since, Relaxed);
+    }
     ring.send_modify(|ring| ring.resolved_ts = since);
     let (mut batches, first_round) = Box::pin(Batches::open(source, since, role)).await?;
     let beginning = async {

@@ -66,7 +66,11 @@ impl Feeds {
         if let Some(share) = shares.get(scope).and_then(Weak::upgrade) {
             return share;
         }
-        let share = Arc::new(Share::new(&self.watches.backlogs, self.shortage.clone()));
+        let share = Arc::new(Share::new(
+            &self.watches.environment,
+            &self.watches.backlogs,
+            self.shortage.clone(),
+        ));
         shares.retain(|_, share| share.strong_count() > 0);
         shares.insert(scope.clone(), Arc::downgrade(&share));
         share

@@ -9,8 +9,8 @@ use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
+use strata_client::internal::Environment;
 use tokio::sync::mpsc;
-use tokio::time::sleep;
 
 use super::batch::Batch;
 use crate::problem::Result;
@@ -46,7 +46,11 @@ pub(super) async fn while_wanted<T>(
 }
 
 /// Delivers at the pace of the fastest member, and drops those that lag or have left.
-pub(super) async fn deliver(members: &mut Vec<Member>, delivery: Result<Delivery>) {
+pub(super) async fn deliver(
+    environment: &Environment,
+    members: &mut Vec<Member>,
+    delivery: Result<Delivery>,
+) {
     let sends = FuturesUnordered::new();
     for member in members.drain(..) {
         let delivery = delivery.clone();
@@ -61,7 +65,12 @@ pub(super) async fn deliver(members: &mut Vec<Member>, delivery: Result<Delivery
     }
     let mut served = sends.filter_map(ready);
     members.extend(served.next().await);
-    members.extend(served.take_until(sleep(LAG_MAX)).collect::<Vec<_>>().await);
+    members.extend(
+        served
+            .take_until(environment.sleep(LAG_MAX))
+            .collect::<Vec<_>>()
+            .await,
+    );
 }
 
 #[cfg(test)]
@@ -74,7 +83,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn group_waits_for_its_fastest_member_and_drops_a_lagging_one() {
-        let mut members = Vec::new();
+        let (environment, mut members) = (Environment::default(), Vec::new());
         let [mut fast, slow] = [1, 2].map(|position| {
             let (deliveries, receiver) = mpsc::channel(1);
             members.push(Member {
@@ -83,9 +92,9 @@ mod tests {
             });
             receiver
         });
-        deliver(&mut members, Ok(Delivery::default())).await;
+        deliver(&environment, &mut members, Ok(Delivery::default())).await;
         {
-            let mut second = pin!(deliver(&mut members, Ok(Delivery::default())));
+            let mut second = pin!(deliver(&environment, &mut members, Ok(Delivery::default())));
             assert!(timeout(100 * LAG_MAX, &mut second).await.is_err());
             fast.try_recv().unwrap().unwrap();
             let began = Instant::now();

@@ -35,8 +35,9 @@ mod watcher;
 use std::sync::Arc;
 use std::time::Duration;
 
+use strata_client::internal::Environment;
 use tokio::sync::Semaphore;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::Instant;
 
 use crate::budget::MemoryBudget;
 use crate::turns::Turns;
@@ -66,6 +67,7 @@ const IDLE_TIME_MAX: Duration = Duration::from_secs(30);
 
 /// What the watchers of a node share.
 pub(crate) struct Watches {
+    environment: Environment,
     pub(crate) memory: WaitMemory,
     buffer_bytes: usize,
     /// The memory for the events of feeds.
@@ -85,21 +87,23 @@ pub(crate) struct Watches {
 
 impl Watches {
     pub(crate) fn new(
+        environment: &Environment,
         event_bytes: usize,
         wait_bytes: usize,
         is_cut_off: Arc<dyn Fn() -> bool + Send + Sync>,
     ) -> Arc<Self> {
         let buffer_bytes = BUFFER_BYTES_MIN.max(event_bytes / BUFFER_SHARE);
         Arc::new(Self {
+            environment: environment.clone(),
             memory: WaitMemory::new(wait_bytes),
             buffer_bytes,
             budget: MemoryBudget::new(BUFFER_SHARE * buffer_bytes),
             backlogs: MemoryBudget::new(2 * buffer_bytes),
             is_cut_off,
             watchers: Arc::new(Semaphore::new(WATCHERS_MAX)),
-            scans: Turns::new(SCANS_MAX),
-            polls: RoundQueue::new(),
-            woken_rounds: RoundQueue::new(),
+            scans: Turns::new(environment, SCANS_MAX),
+            polls: RoundQueue::new(environment),
+            woken_rounds: RoundQueue::new(environment),
             running: Arc::default(),
         })
     }
@@ -132,15 +136,15 @@ impl Watches {
 struct RoundQueue(tokio::sync::Mutex<Instant>);
 
 impl RoundQueue {
-    fn new() -> Self {
-        Self(Instant::now().into())
+    fn new(environment: &Environment) -> Self {
+        Self(environment.now().into())
     }
 
-    async fn wait(&self) {
+    async fn wait(&self, environment: &Environment) {
         let mut used_until = self.0.lock().await;
-        let now = Instant::now();
+        let now = environment.now();
         if *used_until > now + BURST_TIME {
-            sleep_until(*used_until - BURST_TIME).await;
+            environment.sleep_until(*used_until - BURST_TIME).await;
         }
         *used_until = now.max(*used_until) + ROUND_SPACING;
     }
@@ -152,11 +156,12 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn queue_admits_a_burst_and_then_200_rounds_a_second() {
-        let queue = RoundQueue::new();
+        let environment = Environment::default();
+        let queue = RoundQueue::new(&environment);
         let began = Instant::now();
-        futures::future::join_all((0..=20).map(|_| queue.wait())).await;
+        futures::future::join_all((0..=20).map(|_| queue.wait(&environment))).await;
         assert_eq!(began.elapsed(), Duration::ZERO);
-        futures::future::join_all((0..1000).map(|_| queue.wait())).await;
+        futures::future::join_all((0..1000).map(|_| queue.wait(&environment))).await;
         assert_eq!(began.elapsed().as_secs(), 5);
     }
 }

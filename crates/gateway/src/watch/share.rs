@@ -9,8 +9,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use strata_client::internal::Environment;
 use tokio::sync::{Mutex, Notify, Semaphore};
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::Instant;
 
 use super::batch::BATCH_BYTES;
 use crate::budget::{MemoryBudget, is_exhaustion};
@@ -30,6 +31,7 @@ const WAIT_TIME_MAX: Duration = Duration::from_secs(300);
 const SLOW_TIME: Duration = Duration::from_secs(1);
 
 pub(super) struct Share {
+    environment: Environment,
     pub(super) budget: Arc<MemoryBudget>,
     pub(super) scans: Semaphore,
     /// The reads that wait for memory. The limit on watchers bounds their number.
@@ -42,8 +44,13 @@ pub(super) struct Share {
 
 impl Share {
     /// Creates a share that leaves a quarter of `backlogs` to the other scopes.
-    pub(super) fn new(backlogs: &Arc<MemoryBudget>, shortage: Arc<Notify>) -> Self {
+    pub(super) fn new(
+        environment: &Environment,
+        backlogs: &Arc<MemoryBudget>,
+        shortage: Arc<Notify>,
+    ) -> Self {
         Self {
+            environment: environment.clone(),
             budget: backlogs.part(backlogs.limit / 4 * 3),
             scans: Semaphore::new(SCANS_MAX),
             queue: Mutex::default(),
@@ -54,8 +61,9 @@ impl Share {
 
     /// Completes once [`SLOW_TIME`] has passed, and another read waits for memory.
     pub(super) async fn wanted_back(&self) {
-        sleep(SLOW_TIME).await;
+        self.environment.sleep(SLOW_TIME).await;
         tokio::select! {
+            biased;
             () = self.shortage.notified() => {}
             () = self.own_shortage.notified() => {}
         }
@@ -66,7 +74,7 @@ impl Share {
             share: self,
             wanted_bytes: BATCH_BYTES,
             pause: POLL_INTERVAL,
-            deadline: Instant::now() + WAIT_TIME_MAX,
+            deadline: self.environment.now() + WAIT_TIME_MAX,
         }
     }
 }
@@ -94,6 +102,7 @@ impl Retries<'_> {
             return Err(problem);
         }
         let Share {
+            environment,
             budget,
             queue,
             shortage,
@@ -103,10 +112,10 @@ impl Retries<'_> {
         self.wanted_bytes = (budget.limit / 4 * 3).min(2 * self.wanted_bytes);
         self.pause = PAUSE_MAX.min(2 * self.pause);
         let waiting = async {
-            sleep(self.pause).await;
+            environment.sleep(self.pause).await;
             loop {
                 let _turn = queue.lock().await;
-                sleep(POLL_INTERVAL).await;
+                environment.sleep(POLL_INTERVAL).await;
                 if budget.free() >= self.wanted_bytes {
                     return;
                 }
@@ -116,9 +125,8 @@ impl Retries<'_> {
                 }
             }
         };
-        timeout_at(self.deadline, waiting)
-            .await
-            .map_err(|_| problem)
+        let left = self.deadline - environment.now();
+        environment.timeout(left, waiting).await.ok_or(problem)
     }
 }
 
@@ -130,7 +138,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn read_waits_only_for_its_own_scope_and_not_forever() {
         let backlogs = MemoryBudget::new(16 * BATCH_BYTES);
-        let [full, other] = [(); 2].map(|()| Share::new(&backlogs, Arc::default()));
+        let [full, other] =
+            [(); 2].map(|()| Share::new(&Environment::default(), &backlogs, Arc::default()));
         let mut held = full.budget.reservation();
         held.resize(full.budget.limit).unwrap();
         other.retries().wait(exhausted()).await.unwrap();
@@ -148,7 +157,8 @@ mod tests {
             MemoryBudget::new(16 * BATCH_BYTES),
             Arc::<Notify>::default(),
         );
-        let [full, other] = [(); 2].map(|()| Share::new(&backlogs, shortage.clone()));
+        let [full, other] =
+            [(); 2].map(|()| Share::new(&Environment::default(), &backlogs, shortage.clone()));
         let mut held = full.budget.reservation();
         held.resize(full.budget.limit).unwrap();
         let mut retries = full.retries();
@@ -160,7 +170,11 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn slow_caller_keeps_its_memory_until_another_read_waits() {
-        let share = Share::new(&MemoryBudget::new(16 * BATCH_BYTES), Arc::default());
+        let share = Share::new(
+            &Environment::default(),
+            &MemoryBudget::new(16 * BATCH_BYTES),
+            Arc::default(),
+        );
         let mut held = share.budget.reservation();
         held.resize(share.budget.limit).unwrap();
         let alone = tokio::time::timeout(WAIT_TIME_MAX, share.wanted_back());

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use strata_client::Scan;
 use strata_client::txn::Version;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::Instant;
 
 use super::feed::Feed;
 use super::{Feeds, catch_up};
@@ -77,11 +77,13 @@ impl Feed {
 
     /// Waits until the deadline, and returns whether the feed is at rest then, or soon afterwards.
     async fn rests_after(&self, deadline: Instant) -> bool {
-        sleep_until(deadline).await;
+        self.environment().sleep_until(deadline).await;
         let mut flag = self.is_at_rest.clone();
-        let rests = timeout(REST_TIME, flag.wait_for(|is_at_rest| *is_at_rest));
+        let rests = self
+            .environment()
+            .timeout(REST_TIME, flag.wait_for(|is_at_rest| *is_at_rest));
         // No report reaches a node that is cut off.
-        !(self.source.watches.is_cut_off)() && matches!(rests.await, Ok(Ok(_)))
+        !(self.source.watches.is_cut_off)() && matches!(rests.await, Some(Ok(_)))
     }
 
     /// Returns whether the range may have changed between `position` and the beginning of the feed.
@@ -112,7 +114,7 @@ impl Feed {
         }
         let (watches, feed) = (self.source.watches.clone(), Arc::downgrade(self));
         watches.memory.lingering.lock().push(self.clone());
-        tokio::spawn(async move {
+        drop(self.environment().start(async move {
             let mut seen = 0;
             let mut is_used = |feed: Arc<Feed>| {
                 // One reference is this one, and another is in the list.
@@ -120,10 +122,10 @@ impl Feed {
                     || Arc::strong_count(&feed) > 2
             };
             while feed.upgrade().is_some_and(&mut is_used) {
-                sleep(LINGER_TIME).await;
+                watches.environment.sleep(LINGER_TIME).await;
             }
             let mut lingering = watches.memory.lingering.lock();
             lingering.retain(|other| !std::ptr::addr_eq(Arc::as_ptr(other), feed.as_ptr()));
-        });
+        }));
     }
 }

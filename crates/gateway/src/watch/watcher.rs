@@ -18,7 +18,6 @@ use futures::{StreamExt, stream};
 use strata_client::txn::{PastRead, Time, Version};
 use strata_client::{Scan, Timestamp};
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
-use tokio::time::timeout;
 
 use super::batch::{Batch, Event, Source, version};
 use super::feed::Feed;
@@ -99,25 +98,31 @@ impl Watcher {
     pub(crate) fn into_body(self) -> Body {
         let (output, texts) = mpsc::channel(1);
         let mut stopping = self.gateway.settings.stopping.clone();
-        let task = tokio::spawn(async move {
+        let environment = self.gateway.environment.clone();
+        let task = environment.start(async move {
             tokio::select! {
-                Err(problem) = self.run(&output) => problem,
+                biased;
                 () = output.closed() => stopped(),
                 _ = stopping.wait_for(|is_stopping| *is_stopping) => stopped(),
+                Err(problem) = self.run(&output) => problem,
             }
         });
-        let lines = stream::unfold(texts, |mut texts| async move {
-            let text = timeout(SILENCE_MAX, texts.recv())
-                .await
-                .unwrap_or_else(|_| {
-                    Some(json::line(&Event::Stalled {
-                        detail: "the cluster is slow, or this node has many watches".into(),
-                    }))
-                });
-            Some((text?, texts))
-        });
+        let lines = stream::unfold(
+            (environment, texts),
+            |(environment, mut texts)| async move {
+                let text = environment
+                    .timeout(SILENCE_MAX, texts.recv())
+                    .await
+                    .unwrap_or_else(|| {
+                        Some(json::line(&Event::Stalled {
+                            detail: "the cluster is slow, or this node has many watches".into(),
+                        }))
+                    });
+                Some((text?, (environment, texts)))
+            },
+        );
         let last = stream::once(task)
-            .map(|ended| json::line(&Event::Error(ended.unwrap_or_else(|_| stopped()))));
+            .map(|ended| json::line(&Event::Error(ended.unwrap_or_else(stopped))));
         document::body(lines.chain(last))
     }
 
@@ -135,12 +140,17 @@ impl Watcher {
                 }
                 Step::CatchUp => Box::pin(self.catch_up(output, &mut cursor)).await?,
                 Step::Fail(problem) => return Err(problem),
-                Step::Wait => match timeout(REPEAT_TIME, ring.changed()).await {
-                    Ok(changed) => changed.map_err(|_| stopped())?,
+                Step::Wait => match self
+                    .gateway
+                    .environment
+                    .timeout(REPEAT_TIME, ring.changed())
+                    .await
+                {
+                    Some(changed) => changed.map_err(|_| stopped())?,
                     // An idle watcher repeats its `resolved` line. After a `stalled` line, the
                     // caller would take that for a recovery, so nothing is repeated then.
-                    Err(_) if is_stalled => {}
-                    Err(_) => Box::pin(self.send_resolved(output, cursor.position)).await?,
+                    None if is_stalled => {}
+                    None => Box::pin(self.send_resolved(output, cursor.position)).await?,
                 },
             }
         }
@@ -189,6 +199,7 @@ impl Watcher {
             {
                 let mut sending = pin!(self.send_batch(output, &batch, cursor));
                 tokio::select! {
+                    biased;
                     sent = &mut sending => sent?,
                     // A slow caller must not hold up others with the catch-up's buffers. The watcher
                     // leaves, and joins again from its position once the caller has read this batch.

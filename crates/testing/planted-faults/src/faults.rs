@@ -211,6 +211,10 @@ faults! {
     FeedFiltersByToTs = "feed filters by to_ts",
     /// An erased range is copied while the erasure is still pending.
     RecopyWithoutLatch = "recopy without the latch",
+    /// A watcher of the HTTP API that resumes within a batch also gets the batch's earlier lines.
+    WatcherGetsWholeBatch = "watcher gets the whole batch",
+    /// A shared feed of the HTTP API rules out changes from before it began.
+    FeedKnowsEarlierTime = "feed knows the time before it began",
     /// A conditional write does not lock the keys that it only checks.
     CheckWithoutLock = "check without a lock",
     /// A version check accepts any version of an existing key.
@@ -294,7 +298,7 @@ faults! {
     /// A round also confirms the reads that arrived after it was sent.
     ReadJoinsEarlierRound = "read joins an earlier round",
     /// A new leader serves confirmed reads before it has applied an entry of its own term.
-    ServesBeforeOwnTerm = "serve before an entry of the own term",
+    ServesBeforeOwnTerm = "serve before an entry of its own term",
     ;
     /// A transactional command's writes are proposed even if the region's version has changed since
     /// it took its snapshot.

@@ -31,6 +31,8 @@
 //!   directory is lost before all stores are admitted. A clone runs only the membership code, and never takes
 //!   over from an unreachable original. A copy of a whole cluster exchanges only handshakes with
 //!   its original.
+//! * The gateways of the HTTP API run beside the stores, so they never crash and are never cut off. They
+//!   serve only watches and waits for keys, without TLS, keyspaces, erasures or a lack of memory.
 //! * A simulated undo makes the reads and writes of `strata undo`, without its archive and marker.
 //! * Random runs revert a directory only once all other stores can detect that, and later return
 //!   the newest one. Scripted tests cover the rebuild.

@@ -502,17 +502,6 @@ const MERGE_FAULTS: &[(Fault, Trap)] = &[
     ),
 ];
 
-const FEED_FAULTS: &[(Fault, Trap)] = &[
-    (Fault::FeedWithoutMaxTs, feed::commits_race_with_rounds),
-    (Fault::FeedIgnoresLock, feed::commits_race_with_rounds),
-    (Fault::FeedIgnoresGap, feed::journal_overflows),
-    (Fault::FeedIgnoresInFlight, feed::proposals_stall),
-    (Fault::SurveyIgnoresInFlight, feed::proposals_stall),
-    (Fault::SurveyOfLeaderAlone, feed::leader_is_deposed_unawares),
-    (Fault::FeedFiltersByToTs, feed::commits_race_with_rounds),
-    (Fault::RecopyWithoutLatch, feed::erasures_stall),
-];
-
 const CONDITION_FAULTS: &[(Fault, Trap)] = &[
     (Fault::CheckWithoutLock, |seed| lacks(seed, "write skew")),
     (Fault::VersionNotCompared, |seed| lacks(seed, "lost update")),
@@ -536,7 +525,12 @@ fn planted_faults_in_conditional_writes_are_detected() {
 
 #[test]
 fn planted_faults_in_the_change_feed_are_detected() {
-    assert_detected(TRAP_SEEDS, FEED_FAULTS);
+    assert_detected(TRAP_SEEDS, feed::FAULTS);
+}
+
+#[test]
+fn planted_faults_in_the_gateway_are_detected() {
+    assert_detected(TRAP_SEEDS, feed::GATEWAY_FAULTS);
 }
 
 #[test]
@@ -586,8 +580,9 @@ fn every_fault_that_needs_a_dedicated_scenario_has_a_test() {
     ];
     assert_eq!(
         Vec::from_iter(
-            FEED_FAULTS
+            feed::FAULTS
                 .iter()
+                .chain(feed::GATEWAY_FAULTS)
                 .chain(CONDITION_FAULTS)
                 .map(|(fault, _)| *fault)
                 .chain(others)

@@ -10,7 +10,7 @@ use futures::channel::oneshot;
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, TryFutureExt, stream};
 use strata_client::internal::simulation::{
-    Lost, Reply, Request, Requests, Response, Responses, Simulator, connect,
+    Lost, Reply, Request, Requests, Response, Responses, Simulator, scheduler,
 };
 use strata_client::{Options, RawClient};
 use strata_proto::kvrpcpb::Context;
@@ -77,7 +77,9 @@ impl Transport {
         options: Options,
     ) -> strata_client::Result<RawClient> {
         let endpoints = Vec::from_iter(stores.iter().copied().map(lookups::address));
-        connect(Arc::new(self.clone()), &endpoints, options).await
+        let scheduler = scheduler(Arc::new(self.clone()), &endpoints, options)?;
+        scheduler.members().await?;
+        Ok(RawClient::new(scheduler))
     }
 
     /// Sends one request, and waits for its result.

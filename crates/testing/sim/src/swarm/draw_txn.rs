@@ -68,6 +68,27 @@ impl Plan {
                 has_writer: rng.random_ratio(3, 4),
                 has_crashes: rng.random(),
                 has_undo: rng.random_ratio(1, 3),
+                has_gateways: false,
+            });
+        }
+        plan
+    }
+
+    /// Draws a transactional plan in which callers watch and wait through the HTTP API.
+    #[must_use]
+    pub fn draw_with_gateways(seed: u64) -> Self {
+        let mut plan = Plan::draw_feed(seed);
+        plan.clients.plain = 2;
+        if let Some(txn) = &mut plan.txn {
+            // The gateways serve API v1, and the other consumers would only add to the cost.
+            (txn.v1, txn.v2) = (txn.v1.or(txn.v2), None);
+            txn.feed = txn.feed.map(|feed| FeedSettings {
+                interval_ms: 500,
+                has_watches: false,
+                has_writer: false,
+                has_undo: false,
+                has_gateways: true,
+                ..feed
             });
         }
         plan

@@ -47,6 +47,8 @@ pub(crate) enum Process {
     /// A transactional client.
     Client(u64),
     RawClient(u64),
+    /// The gateways of the HTTP API. They never end.
+    Gateways,
     /// The process that runs the users' commands. It never ends.
     Operator,
 }
@@ -55,7 +57,9 @@ impl Process {
     pub(crate) fn store(self) -> Option<u64> {
         match self {
             Process::Store { id, .. } | Process::Service { id, .. } => Some(id),
-            Process::Client(_) | Process::RawClient(_) | Process::Operator => None,
+            Process::Client(_) | Process::RawClient(_) | Process::Gateways | Process::Operator => {
+                None
+            }
         }
     }
 }
@@ -63,11 +67,16 @@ impl Process {
 enum Pending {
     Job(Process, Job),
     Woken(u64),
+    /// The first of [`Shared::woken_gateway_tasks`].
+    WokenGatewayTask,
 }
 
 #[derive(Default)]
 struct Shared {
     pending: VecDeque<Pending>,
+    /// Gateways use tokio's `watch` channel, which wakes its receivers in a random order. To keep a
+    /// run repeatable, their tasks are polled in the order of their IDs.
+    woken_gateway_tasks: BTreeSet<u64>,
     /// The clocks of the process that is being polled.
     clocks: Clocks,
 }
@@ -149,13 +158,18 @@ impl Port {
 
 struct TaskWaker {
     id: u64,
+    process: Process,
     shared: Arc<Mutex<Shared>>,
 }
 
 impl Wake for TaskWaker {
     fn wake(self: Arc<Self>) {
-        let woken = Pending::Woken(self.id);
-        self.shared.lock().pending.push_back(woken);
+        let mut shared = self.shared.lock();
+        if self.process != Process::Gateways {
+            shared.pending.push_back(Pending::Woken(self.id));
+        } else if shared.woken_gateway_tasks.insert(self.id) {
+            shared.pending.push_back(Pending::WokenGatewayTask);
+        }
     }
 }
 
@@ -217,7 +231,11 @@ impl Cluster {
         let executor = &mut self.executor;
         executor.last_id += 1;
         let (id, shared) = (executor.last_id, executor.shared.clone());
-        let waker = Waker::from(Arc::new(TaskWaker { id, shared }));
+        let waker = Waker::from(Arc::new(TaskWaker {
+            id,
+            process,
+            shared,
+        }));
         waker.wake_by_ref();
         let task = Task {
             process,
@@ -238,6 +256,10 @@ impl Cluster {
                 }
                 Pending::Job(..) => {}
                 Pending::Woken(id) => self.on_woken(id),
+                Pending::WokenGatewayTask => {
+                    let id = self.executor.shared.lock().woken_gateway_tasks.pop_first();
+                    self.on_woken(id.expect("each entry of the queue has a task"));
+                }
             }
         }
     }

@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use strata_client::internal::backend::{Backend, Failure, Position, Request, Response};
+use strata_client::internal::simulation::txn_backend;
 use strata_client::txn::ApiVersion;
 use strata_client::{Options, Route};
 use strata_proto::stratapb::{
@@ -71,7 +72,7 @@ impl SimBackend {
             port: port.clone(),
             form,
         };
-        let production = transport.into_backend(cluster, options, &mut rng);
+        let production = txn_backend(transport.into_scheduler(cluster, options, &mut rng));
         SimBackend {
             port,
             journal: txn.journal.clone(),

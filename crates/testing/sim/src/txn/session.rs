@@ -190,9 +190,13 @@ impl Session<'_> {
     ) -> TxnResult<()> {
         let keys = &self.recorder.keys;
         let bound = |at: usize| keys.get(at).filter(|_| at > 0).cloned().unwrap_or_default();
+        let end = match range.end == keys.len() {
+            true => self.recorder.journal.lock().feed.end_of_workload(),
+            false => bound(range.end),
+        };
         let scan = Scan {
             start: bound(range.start),
-            end: bound(range.end),
+            end,
             limit,
             reverse,
             keys_only: false,

@@ -16,7 +16,7 @@ use strata_storage::{
 };
 
 use super::feed::FeedModel;
-use super::feed::{ERASABLE, UNDOABLE};
+use super::feed::{AWAITED, ERASABLE, UNDOABLE};
 use super::{conditions, key_prefix, neighbor};
 use crate::checks::violation::Violation;
 use crate::cluster::Cluster;
@@ -161,7 +161,8 @@ impl Cluster {
                 journal.conditions.on_commit(key, commit_ts, kind, value);
                 continue;
             }
-            if key.starts_with(ERASABLE) || key.starts_with(UNDOABLE) {
+            let foreign = [ERASABLE, UNDOABLE, AWAITED.as_bytes()];
+            if foreign.iter().any(|prefix| key.starts_with(prefix)) {
                 continue;
             }
             let space = journal.spaces.iter_mut().find(|space| space.api == *api);

@@ -9,11 +9,11 @@ use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, TryFutureExt, stream};
 use rand::seq::SliceRandom;
 use rand_chacha::ChaCha8Rng;
-use strata_client::Options;
-use strata_client::internal::backend::{Backend, Request as Command, Response as Output};
+use strata_client::internal::backend::{Request as Command, Response as Output};
 use strata_client::internal::simulation::{
-    Lost, Reply, Request, Requests, Response, Responses, Simulator, txn_backend,
+    Lost, Reply, Request, Requests, Response, Responses, Simulator, scheduler,
 };
+use strata_client::{Options, Scheduler};
 use strata_control::{Origin, SystemCall, calls, response};
 use strata_proto::errorpb;
 use strata_proto::pdpb::{GetMembersResponse, Member, TsoResponse};
@@ -49,13 +49,13 @@ pub(super) struct Transport {
 }
 
 impl Transport {
-    /// Starts the production backend, with the stores as its endpoints in a random order.
-    pub(super) fn into_backend(
+    /// Creates a production client, with the stores as its endpoints in a random order.
+    pub(super) fn into_scheduler(
         self,
         cluster: &Cluster,
         options: Options,
         rng: &mut ChaCha8Rng,
-    ) -> Box<dyn Backend> {
+    ) -> Scheduler {
         let mut stores = cluster.store_ids();
         stores.shuffle(rng);
         // A liveness probe starts new clients, and its time limit is not meant to cover their search
@@ -65,7 +65,7 @@ impl Transport {
             stores.sort_by_key(|store| Some(*store) != leader);
         }
         let endpoints = Vec::from_iter(stores.into_iter().map(address));
-        txn_backend(Arc::new(self), &endpoints, options).expect("valid endpoints")
+        scheduler(Arc::new(self), &endpoints, options).expect("valid endpoints")
     }
 
     /// Runs `handler` on a store, with the deadline on that store's clock. `None` stands for the

@@ -18,6 +18,7 @@ mod copies;
 mod damage;
 mod default_swarm;
 mod feed;
+mod gateways;
 mod history;
 mod idle_watches;
 mod isolation;

@@ -1,5 +1,6 @@
 //! Scenarios of the change feed, each of which needs one of its guards.
 
+use strata_planted_faults::Fault;
 use strata_proto::eraftpb::MessageType;
 use strata_raftstore::RequestBody;
 use strata_sim::swarm::Plan;
@@ -13,6 +14,26 @@ use super::merge_steps::Checked;
 
 /// The prefix of the keys that a test's own client may write.
 pub const OWN: &str = "x\0\0\x07";
+
+type Scenario = fn(u64) -> Checked;
+
+/// The planted faults of the change feed, each with the scenario that detects it.
+pub const FAULTS: &[(Fault, Scenario)] = &[
+    (Fault::FeedWithoutMaxTs, commits_race_with_rounds),
+    (Fault::FeedIgnoresLock, commits_race_with_rounds),
+    (Fault::FeedIgnoresGap, journal_overflows),
+    (Fault::FeedIgnoresInFlight, proposals_stall),
+    (Fault::SurveyIgnoresInFlight, proposals_stall),
+    (Fault::SurveyOfLeaderAlone, leader_is_deposed_unawares),
+    (Fault::FeedFiltersByToTs, commits_race_with_rounds),
+    (Fault::RecopyWithoutLatch, erasures_stall),
+];
+
+/// The same for the gateway of the HTTP API.
+pub const GATEWAY_FAULTS: &[(Fault, Scenario)] = &[
+    (Fault::WatcherGetsWholeBatch, gateways_serve),
+    (Fault::FeedKnowsEarlierTime, gateways_serve),
+];
 
 /// Runs a follower and `clients` for four seconds, without faults.
 pub fn calm(seed: u64, clients: u64, adjust: fn(&mut TxnSettings, &mut FeedSettings)) -> Cluster {
@@ -65,6 +86,7 @@ pub fn calm_reading(
         has_writer: false,
         has_crashes: false,
         has_undo: false,
+        has_gateways: false,
     };
     adjust(&mut txn, &mut feed);
     txn.feed = Some(feed);
@@ -111,6 +133,13 @@ pub fn proposals_stall(seed: u64) -> Checked {
 pub fn erasures_stall(seed: u64) -> Checked {
     verdict(&calm(seed, 0, |txn, feed| {
         (txn.stalled_permille, feed.has_writer) = (500, true)
+    }))
+}
+
+pub fn gateways_serve(seed: u64) -> Checked {
+    verdict(&calm(seed, 1, |txn, feed| {
+        (txn.v1, txn.v2) = (txn.v2, None);
+        (feed.interval_ms, feed.has_gateways) = (500, true);
     }))
 }
 

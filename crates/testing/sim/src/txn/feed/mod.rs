@@ -2,9 +2,11 @@
 //!
 //! `follower` replays rounds as a backup does, `watcher` follows and resumes watches, and `writer`
 //! adds the raw writes and erasures that the workload lacks. `undo` runs undos and interrupts them.
-//! `waiter` checks that the stores wake an idle watch after each commit.
+//! `waiter` checks that the stores wake an idle watch after each commit. `gateway` checks the watches and
+//! waits of the HTTP API.
 
 mod follower;
+mod gateway;
 mod undo;
 mod waiter;
 mod watcher;
@@ -41,6 +43,8 @@ use strata_checker::txn_history::CommitKind;
 pub(super) const ERASABLE: &[u8] = &Mode::Txn.prefix(7);
 /// The keyspace in which commits are undone. They do not use it either.
 pub(super) const UNDOABLE: &[u8] = &Mode::Txn.prefix(8);
+/// The prefix of the API v1 keys for which the callers of gateways wait. They do not use it either.
+pub(super) const AWAITED: &str = "zz/";
 /// Time limit for the consumers of a healed cluster to catch up, and for a test's own client.
 const CATCH_UP_MAX: Duration = Duration::from_secs(60);
 
@@ -65,6 +69,9 @@ pub struct FeedSettings {
     /// Whether an administrator undoes the commits of another application.
     #[serde(default)]
     pub has_undo: bool,
+    /// Whether callers watch and wait through gateways of the HTTP API.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_gateways: bool,
 }
 
 /// A key space, a key as stores receive it, and a commit timestamp.
@@ -92,6 +99,8 @@ pub struct FeedRecord {
     pub wake_ups: u64,
     /// Number of undos that were checked after an interruption had left them incomplete.
     pub resumed_undos: u64,
+    /// Counts the checked responses and lines of the HTTP API, by kind.
+    pub served: BTreeMap<&'static str, u64>,
 }
 
 /// The model against which the consumers are checked.
@@ -107,6 +116,7 @@ pub(super) struct FeedModel {
     /// The resolved timestamp of the follower, and of the watch of each key space.
     resolved: BTreeMap<Option<FeedSpace>, u64>,
     waiter: waiter::Waiter,
+    gateways: gateway::Model,
     is_finished: bool,
 }
 
@@ -133,6 +143,9 @@ impl FeedModel {
             cluster.journal().running_clients += 1;
             Actor::spawn(cluster, settings, undo::run);
         }
+        if settings.has_gateways {
+            gateway::start(cluster, settings);
+        }
         cluster.journal().feed.resolved.insert(None, 0);
     }
 
@@ -151,12 +164,9 @@ impl FeedModel {
     /// Waits until all consumers have resolved `last_ts`, and stops them.
     pub(super) fn finish(cluster: &mut Cluster, last_ts: u64) -> Result<(), Violation> {
         let has_caught_up = |cluster: &Cluster| {
-            cluster
-                .journal()
-                .feed
-                .resolved
-                .values()
-                .all(|ts| *ts >= last_ts)
+            let model = &cluster.journal().feed;
+            let mut positions = model.resolved.values().chain(&model.gateways.positions);
+            positions.all(|ts| *ts >= last_ts)
         };
         let is_done = has_caught_up(cluster) || cluster.run_until(CATCH_UP_MAX, has_caught_up);
         let model = &mut cluster.journal().feed;
@@ -164,8 +174,8 @@ impl FeedModel {
         is_done.then_some(()).ok_or_else(|| {
             let blocker = model.record.rounds.last().map(|(round, _)| &round.blocker);
             Violation::NoProgress(format!(
-                "feeds stay at {:?}, before {last_ts}: {blocker:?}",
-                model.resolved
+                "feeds stay at {:?} and {:?}, before {last_ts}: {blocker:?}",
+                model.resolved, model.gateways.positions
             ))
         })
     }
