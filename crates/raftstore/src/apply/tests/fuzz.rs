@@ -1,8 +1,12 @@
 //! Two replicas apply entries with arbitrary bytes. They must produce the same result, or stop at
 //! the same entry with the same error. They must never panic.
 
+use std::time::Duration;
+
+use bytes::Bytes;
+use prost::Message as _;
 use strata_mutator::{Mutator, run};
-use strata_proto::eraftpb::{ConfChangeV2, EntryType};
+use strata_proto::eraftpb::{ConfChangeV2, Entry, EntryType};
 use strata_proto::metapb::{Peer, Region, RegionEpoch};
 use strata_proto::raft_cmdpb::{
     AdminCmdType, AdminRequest, ChangePeerRequest, ChangePeerV2Request, CompactLogRequest,
@@ -16,6 +20,7 @@ use strata_storage::{EngineKind, MemEngine};
 
 use crate::apply::sessions::session_id;
 use crate::apply::*;
+use crate::message::apply::EntriesTask;
 use crate::system::{SystemView, SystemViewError, SystemWrites};
 
 const REGION: u64 = 7;

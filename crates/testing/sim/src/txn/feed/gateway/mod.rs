@@ -89,6 +89,7 @@ fn gateway(cluster: &mut Cluster, form: Call, stopping: watch::Receiver<bool>) -
         is_enabled: Arc::new(|| true),
         is_cut_off: Arc::new(|| false),
         keyspaces: Arc::new(|_| Vec::new()),
+        default_keyspace: Arc::new(|_| None),
         stopping,
     };
     Gateway::with_client(settings, Some(client))
