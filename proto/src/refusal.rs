@@ -73,6 +73,8 @@ pub const OLD_NODE: Wording = Wording("the node at ", " runs an older version");
 pub const NEEDS_LEVEL: Wording = Wording("", " needs cluster level ");
 /// The size with which the subject ends exceeds a limit.
 pub const TOO_LARGE: Wording = Wording("", " bytes exceeds the limit of ");
+/// The prefixes of a deletion have more keys than this.
+pub const TOO_MANY_KEYS: Wording = Wording("over ", " keys have these prefixes");
 /// The value is not an integer, or the sum would overflow.
 pub const CANNOT_ADD: Wording = Wording("cannot add: ", "");
 /// API v1 is transactional, so a region boundary cannot be this key.

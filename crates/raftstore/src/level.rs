@@ -18,6 +18,8 @@ pub const FLOOR_LEVEL: u64 = 16;
 pub(crate) const READ_ROUND_LEVEL: u64 = 17;
 /// From this level on, the access policy may have tokens and viewers.
 pub const TOKEN_LEVEL: u64 = 17;
+/// From this level on, transactional keys can expire, and an add gives its TTL to a permanent counter.
+pub const EXPIRY_LEVEL: u64 = 17;
 
 /// The cluster level as known to this store. Clones share the value, which rises while the store
 /// runs.

@@ -69,7 +69,7 @@ pub use held_logs::{HELD_LOG_BYTES_MAX, HeldLogs};
 pub use journal::{
     FEED_FAMILIES, Journal, JournalItem, JournalRecord, JournalSplit, RegionVersion,
 };
-pub use level::{ClusterLevel, FLOOR_LEVEL, KNOWN_LEVEL, TOKEN_LEVEL};
+pub use level::{ClusterLevel, EXPIRY_LEVEL, FLOOR_LEVEL, KNOWN_LEVEL, TOKEN_LEVEL};
 pub use liveness::Liveness;
 pub use local_regions::{
     Checkpoint, CheckpointReaders, CheckpointSlot, HeldFor, LaggingPeer, LocalRegion, LocalRegions,

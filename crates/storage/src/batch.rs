@@ -80,12 +80,12 @@ pub enum Change {
 }
 
 impl Change {
-    /// Returns whether the change deletes user data other than locks.
+    /// Returns whether the change deletes user data other than locks and the index of expiring versions.
     #[must_use]
     pub fn deletes_data(&self) -> bool {
         !matches!(self, Change::Put { .. })
             && self.cf().holds_user_data()
-            && !matches!(self.cf(), Cf::Lock | Cf::Lock2)
+            && !matches!(self.cf(), Cf::Lock | Cf::Lock2 | Cf::Expiry | Cf::Expiry2)
     }
 
     /// Returns the column family that is changed.

@@ -108,6 +108,10 @@ pub trait ClusterView: Send + Sync {
     /// Returns this store's copy of the access policy.
     fn policy(&self) -> Arc<AccessPolicy>;
 
+    /// Returns the cluster level, or 0 in a cluster that has not decided one yet, and the level that
+    /// is in use because all stores have confirmed it.
+    fn levels(&self) -> (u64, u64);
+
     /// Returns the API v1 mode, as far as this store knows.
     fn v1_use(&self) -> Version1Use;
 

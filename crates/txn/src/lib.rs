@@ -54,6 +54,8 @@
 //!   In both, the stores compute the commit timestamp, above every read that they have served.
 //! * A **pessimistic** transaction locks each key before it uses it, so it waits instead of failing
 //!   at commit. Such waits can form a cycle, which the deadlock detector breaks.
+//! * A put may carry an **expiry** time. Reads at later timestamps skip it, and the region's leader soon
+//!   commits a deletion, so that watchers learn of it too.
 //!
 //! Snapshot isolation is weaker than serializability: two transactions can each read the key that
 //! the other writes, and both commit. `testdata/anomalies/write_skew.txt` shows this.
@@ -68,7 +70,7 @@
 //! | `command` | one pure function per command: from a snapshot and a request to changes and a response |
 //! | `concurrency` | a store's latches, in-flight locks and lock waiters |
 //! | `service` | [`TxnService`] runs commands in the order that makes them safe |
-//! | `gc` | each store's part in garbage collection |
+//! | `gc` | each store's part in garbage collection, and the expiry of keys |
 //! | `coordinator` | the duties of region 1's leader: GC rounds and deadlock detection |
 //! | `salvage` | reads the committed values of stopped stores |
 //!

@@ -38,6 +38,8 @@ pub struct TxnMetrics {
     pub gc_resolved_locks: Counter,
     /// Write records that GC has deleted.
     pub gc_deleted_versions: Counter,
+    /// Keys that were deleted because they had expired.
+    pub expired_keys: Counter,
     /// Passes of GC over a region's records.
     pub gc_passes: Counter,
     /// Keys that a GC pass has skipped because of a corrupt record.

@@ -7,10 +7,10 @@
 use std::cell::Cell;
 use std::ops::ControlFlow::{self, Continue};
 
-use bytes::Bytes;
 use strata_keys::{is_before, memcomparable};
 use strata_proto::kvrpcpb::{ApiVersion, Op};
 use strata_proto::metapb::Region;
+use strata_proto::stratapb::StoredPair;
 use strata_storage::keys::mvcc_key;
 use strata_storage::{Direction, ReadView};
 
@@ -30,7 +30,7 @@ pub type SalvagedRanges<'a> = [(Region, &'a dyn ReadView)];
 pub fn salvage(
     ranges: &SalvagedRanges<'_>,
     version: ApiVersion,
-    visit: &mut dyn FnMut(Bytes, Bytes) -> ControlFlow<()>,
+    visit: &mut dyn FnMut(StoredPair) -> ControlFlow<()>,
 ) -> Result<u64, String> {
     let api = if version == ApiVersion::V2 {
         Api::V2
@@ -62,7 +62,7 @@ impl Salvage<'_> {
     fn visit_range(
         &self,
         reader: &Reader<'_>,
-        visit: &mut dyn FnMut(Bytes, Bytes) -> ControlFlow<()>,
+        visit: &mut dyn FnMut(StoredPair) -> ControlFlow<()>,
     ) -> Result<ControlFlow<()>> {
         let (mut rest, mut flow) = (reader.span(b"", b""), Continue(()));
         reader.locks(&rest.clone(), Direction::Forward, |key, lock| {
@@ -81,7 +81,11 @@ impl Salvage<'_> {
                     Some(value) => value,
                     None => reader.long_value(&key, lock.start_ts)?,
                 };
-                flow = visit(key, value);
+                flow = visit(StoredPair {
+                    key,
+                    value,
+                    expires_at_ms: lock.expires_at_ms,
+                });
             }
             Ok(flow)
         })?;
@@ -152,7 +156,7 @@ enum KeyState {
 fn visit_versions(
     reader: &Reader<'_>,
     span: Span,
-    visit: &mut dyn FnMut(Bytes, Bytes) -> ControlFlow<()>,
+    visit: &mut dyn FnMut(StoredPair) -> ControlFlow<()>,
 ) -> Result<ControlFlow<()>> {
     let mut flow = Continue(());
     scan_versions(
@@ -161,8 +165,13 @@ fn visit_versions(
         Direction::Forward,
         Timestamp::MAX,
         |key, _, write| {
+            let expires_at_ms = write.expires_at_ms;
             let value = reader.value_of(&key, write)?.unwrap_or_default();
-            flow = visit(key, value);
+            flow = visit(StoredPair {
+                key,
+                value,
+                expires_at_ms,
+            });
             Ok(flow)
         },
     )?;

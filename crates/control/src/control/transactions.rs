@@ -74,6 +74,11 @@ impl ClusterView for Control {
         self.cluster().access()
     }
 
+    fn levels(&self) -> (u64, u64) {
+        let decisions = self.cluster().decisions();
+        (decisions.level, decisions.in_use)
+    }
+
     fn v1_use(&self) -> Version1Use {
         self.cluster().decisions().v1()
     }

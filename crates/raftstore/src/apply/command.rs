@@ -273,12 +273,13 @@ impl<E: Engine> CommandContext<'_, E> {
         if let Some(refusal) = self.outside(space, &add.key) {
             return Ok(refusal);
         }
+        let requested = raw_value::expiry_after(self.clock_ms, add.ttl_seconds);
         let (old, expiry) = match self.live(space, &add.key)? {
-            Some(live) => (integer(&live.value), live.expires_at_ms),
-            None => (
-                Some(0),
-                raw_value::expiry_after(self.clock_ms, add.ttl_seconds),
+            Some(live) => (
+                integer(&live.value),
+                (live.expires_at_ms).or(requested.filter(|_| add.limits_permanent)),
             ),
+            None => (Some(0), requested),
         };
         let mut result = AddResult::default();
         match old.map(|old| old.checked_add(add.amount)) {

@@ -79,6 +79,8 @@ pub fn family_cf(family: ChangedFamily) -> Cf {
         ChangedFamily::Default2 => Cf::Default2,
         ChangedFamily::Lock2 => Cf::Lock2,
         ChangedFamily::Write2 => Cf::Write2,
+        ChangedFamily::Expiry => Cf::Expiry,
+        ChangedFamily::Expiry2 => Cf::Expiry2,
     }
 }
 

@@ -5,6 +5,7 @@
 
 use strata_proto::stratapb::{DataCommand, data_command::Body};
 
+use crate::level::EXPIRY_LEVEL;
 use crate::options::StoreOptions;
 
 /// A region's sessions retain their responses. This is the limit on the total size of those
@@ -35,11 +36,13 @@ pub(crate) fn attach_limits(commands: &mut [DataCommand], options: &StoreOptions
             Some(Body::Append(append)) => {
                 append.max_value_bytes = options.max_entry_bytes as u64;
             }
+            Some(Body::Add(add)) => {
+                add.limits_permanent = options.cluster_level.get() >= EXPIRY_LEVEL;
+            }
             Some(
                 Body::Write(_)
                 | Body::DeleteRange(_)
                 | Body::CompareAndSwap(_)
-                | Body::Add(_)
                 | Body::System(_)
                 | Body::Changes(_)
                 | Body::Load(_),
@@ -52,12 +55,11 @@ pub(crate) fn attach_limits(commands: &mut [DataCommand], options: &StoreOptions
 /// Returns the maximum number of bytes that [`attach_limits`] adds to a command.
 pub(crate) fn attached_bytes(command: &DataCommand) -> usize {
     let body = match command.body {
-        Some(Body::OpenSession(_) | Body::Append(_)) => LIMITS_BYTES_MAX,
+        Some(Body::OpenSession(_) | Body::Append(_) | Body::Add(_)) => LIMITS_BYTES_MAX,
         Some(
             Body::Write(_)
             | Body::DeleteRange(_)
             | Body::CompareAndSwap(_)
-            | Body::Add(_)
             | Body::System(_)
             | Body::Changes(_)
             | Body::Load(_),

@@ -79,6 +79,11 @@ fn families(metrics: &TxnMetrics, safe: SafePoints, waiters: usize) -> Vec<Metri
             "Versions that garbage collection deleted in regions led by this node.",
         ),
         (
+            "strata_txn_expired_keys_total",
+            &metrics.expired_keys,
+            "Transactional keys that were deleted after their TTL, in regions led by this node.",
+        ),
+        (
             "strata_gc_passes_total",
             &metrics.gc_passes,
             "Passes of garbage collection over a region.",

@@ -27,6 +27,8 @@ impl EngineKind {
                 Cf::Lock2,
                 Cf::Write2,
                 Cf::Journal,
+                Cf::Expiry,
+                Cf::Expiry2,
             ],
             Self::Raft => &[Cf::RaftLog],
         }
@@ -65,13 +67,17 @@ pub enum Cf {
     Write2,
     /// Data engine: the keys that recent log entries have changed. It is local to the store.
     Journal,
+    /// Data engine: the versions of API v1 transactions that expire.
+    Expiry,
+    /// Data engine: the versions of API v2 transactions that expire.
+    Expiry2,
     /// The Raft engine's only column family: logs and hard states.
     RaftLog,
 }
 
 impl Cf {
     /// The column families that are partitioned into regions by key.
-    pub const DATA: [Cf; 8] = [
+    pub const DATA: [Cf; 10] = [
         Cf::Default,
         Cf::Lock,
         Cf::Write,
@@ -80,6 +86,8 @@ impl Cf {
         Cf::Default2,
         Cf::Lock2,
         Cf::Write2,
+        Cf::Expiry,
+        Cf::Expiry2,
     ];
 
     /// Returns the name of the column family, as used in RocksDB.
@@ -96,6 +104,8 @@ impl Cf {
             Self::Lock2 => "lock2",
             Self::Write2 => "write2",
             Self::Journal => "journal",
+            Self::Expiry => "expiry",
+            Self::Expiry2 => "expiry2",
         }
     }
 
@@ -119,7 +129,12 @@ impl Cf {
     pub(crate) fn is_created_on_demand(self) -> bool {
         matches!(
             self,
-            Self::Default2 | Self::Lock2 | Self::Write2 | Self::Journal
+            Self::Default2
+                | Self::Lock2
+                | Self::Write2
+                | Self::Journal
+                | Self::Expiry
+                | Self::Expiry2
         )
     }
 
@@ -136,6 +151,8 @@ impl Cf {
             Self::Lock2 => 7,
             Self::Write2 => 8,
             Self::Journal => 9,
+            Self::Expiry => 10,
+            Self::Expiry2 => 11,
         }
     }
 }

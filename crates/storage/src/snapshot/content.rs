@@ -29,11 +29,15 @@ pub enum Content {
     Lock2,
     /// Commit records of API v2 transactions.
     Write2,
+    /// The expiring versions of API v1 transactions.
+    Expiry,
+    /// The expiring versions of API v2 transactions.
+    Expiry2,
 }
 
 impl Content {
     /// All kinds, in file order.
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 12] = [
         Self::Default,
         Self::Lock,
         Self::Write,
@@ -44,6 +48,8 @@ impl Content {
         Self::Default2,
         Self::Lock2,
         Self::Write2,
+        Self::Expiry,
+        Self::Expiry2,
     ];
 
     /// Returns the name used in snapshot metadata and file names.
@@ -60,6 +66,8 @@ impl Content {
             Self::Default2 => "default2",
             Self::Lock2 => "lock2",
             Self::Write2 => "write2",
+            Self::Expiry => "expiry",
+            Self::Expiry2 => "expiry2",
         }
     }
 
@@ -81,6 +89,8 @@ impl Content {
             Self::Default2 => Cf::Default2,
             Self::Lock2 => Cf::Lock2,
             Self::Write2 => Cf::Write2,
+            Self::Expiry => Cf::Expiry,
+            Self::Expiry2 => Cf::Expiry2,
             Self::Session | Self::System => Cf::Raft,
         }
     }

@@ -221,6 +221,12 @@ faults! {
     VersionNotCompared = "version not compared",
     /// A lock check accepts the token of an earlier holder.
     TokenNotCompared = "token not compared",
+    /// A read returns a key that has expired, until the key is deleted.
+    ExpiredKeyRead = "read of an expired key",
+    /// A transaction commits although a key that it has checked or renewed has expired meanwhile.
+    CommitAfterExpiry = "commit after expiry",
+    /// A new leader does not look for the keys that must expire.
+    ExpiryForgottenAtElection = "expiry forgotten at an election",
     /// A sleeping leader keeps its lease, although it has stopped sending periodic heartbeats.
     QuietLeaderKeepsLease = "keep the lease while asleep",
     /// A peer goes to sleep (hibernates) although it has no leader.

@@ -395,6 +395,7 @@ impl<'a> Builder<'a> {
             if !write.is_change() {
                 return Ok(());
             }
+            change.expires_at_ms = write.expires_at_ms;
             change.value = match self.request.skips_values {
                 true => (write.kind == WriteKind::Put).then(Bytes::new),
                 false => self.reader.with_api(*api).value_of(&change.key, write)?,

@@ -41,13 +41,15 @@ fn get_one(
         }
         Some((_, lock)) => return Ok(Some(locked_pair(key.clone(), lock))),
     };
-    let Some((commit_ts, write)) = change else {
+    let Some((commit_ts, write)) = change.filter(|(_, write)| write.is_live(read.clock_ms)) else {
         return Ok(None);
     };
+    let strata_expires_at_ms = write.expires_at_ms;
     Ok(reader.value_of(key, write)?.map(|value| KvPair {
         key: key.clone(),
         value,
         commit_ts: if need_commit_ts { commit_ts.0 } else { 0 },
+        strata_expires_at_ms,
         error: None,
     }))
 }

@@ -10,6 +10,7 @@ pub(crate) mod check_secondary_locks;
 pub(crate) mod check_txn_status;
 pub(crate) mod collect;
 pub(crate) mod commit;
+pub(crate) mod expire;
 pub(crate) mod get;
 mod guard;
 pub(crate) mod heartbeat;

@@ -8,7 +8,7 @@ use strata_proto::kvrpcpb::{Assertion, Op, PessimisticLockRequest, PessimisticLo
 
 use super::ResponseSize;
 use crate::error::{Error, Result, already_exists, locked, shown, write_conflict};
-use crate::mvcc::{Batch, Growth, Lock, Reader, WriteKind};
+use crate::mvcc::{Batch, Growth, Lock, Reader};
 use crate::timestamp::{SafePoints, Timestamp};
 
 /// Locks all keys or none. If several keys are locked by others, the error names only the first.
@@ -41,7 +41,7 @@ pub(crate) fn pessimistic_lock(
         let put = match must_not_exist || reports_existence {
             true => reader
                 .last_change(key, for_update_ts)?
-                .filter(|(_, write)| write.kind == WriteKind::Put),
+                .filter(|(_, write)| write.is_live(for_update_ts.physical_ms())),
             false => None,
         };
         let exists = put.is_some();
@@ -52,6 +52,9 @@ pub(crate) fn pessimistic_lock(
             response.not_founds.push(!exists);
         }
         if request.return_values {
+            if let (Some((_, write)), []) = (&put, &response.values[..]) {
+                response.strata_expires_at_ms = write.expires_at_ms;
+            }
             let value = put
                 .map(|(_, write)| reader.value_of(key, write))
                 .transpose()?

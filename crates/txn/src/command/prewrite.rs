@@ -9,10 +9,13 @@
 //! * A transaction cannot lock a key that has a commit later than the transaction's snapshot. If it
 //!   holds a pessimistic lock on the key, the lock's timestamp counts instead. A pessimistic client
 //!   may skip this check for some keys, and must then prevent conflicts on those keys itself.
+//!   The deletion of a key that had already expired in the snapshot does not count.
 //! * A repeated request gets the same timestamps. The client derives an async commit's timestamp
 //!   from the responses, while lock resolvers derive it from the locks. Both must get the same
 //!   result. The response therefore carries exactly the highest `min_commit_ts` of the request's
 //!   locks.
+
+use std::ops::ControlFlow::{Break, Continue};
 
 use bytes::Bytes;
 use prost::Message;
@@ -55,6 +58,8 @@ pub(crate) struct StagedKey {
     pub key: Bytes,
     /// The key's lock, without the fields that only an async commit sets.
     pub lock: Lock,
+    /// The commit timestamp of the key's last put, if that has expired but is not deleted yet.
+    expired_put: Option<Timestamp>,
     long_value: Option<Bytes>,
     replaces_lock: bool,
 }
@@ -184,10 +189,15 @@ impl KeyCheck<'_> {
         Timestamp(self.request.start_version)
     }
 
+    /// Returns the time by which this transaction judges whether a key has expired.
+    fn clock_ms(&self) -> u64 {
+        Timestamp(self.request.start_version.max(self.request.for_update_ts)).physical_ms()
+    }
+
     /// Checks the mutation and stages its lock. Returns `None` if the mutation needs no lock.
     fn stage(&self, reader: &Reader<'_>, lock: Option<Lock>) -> Result<Option<StagedKey>> {
         let (request, Mutation { key, value, .. }) = (self.request, self.mutation);
-        let own = self.check_conflicts(lock)?;
+        let own = self.check_conflicts(reader, lock)?;
         if let Some(own) = &own {
             assert!(
                 own.start_ts == self.start_ts() && own.is_pessimistic(),
@@ -202,17 +212,18 @@ impl KeyCheck<'_> {
             AssertionLevel::Off => Assertion::None,
             _ => self.mutation.assertion(),
         };
-        let needs_change = !matches!(op, Op::Put | Op::Del) || assertion != Assertion::None;
-        let change = if needs_change {
-            reader.latest_change(key, &self.history)?
-        } else {
-            None
-        };
+        let change = reader.latest_change(key, &self.history)?;
+        // A pessimistic lock keeps a key that it has found alive.
+        let seen_ms = (own.as_ref()).map_or(self.clock_ms(), |own| own.for_update_ts.physical_ms());
+        let expired = change
+            .as_ref()
+            .filter(|(_, write)| write.has_expired(seen_ms));
+        let expired_put = expired.map(|(commit_ts, _)| *commit_ts);
         self.check_existence(assertion, change.as_ref())?;
         let kind = match op {
             _ if only_checks(request, self.mutation) => return Ok(None),
             Op::CheckNotExists => Op::Lock,
-            Op::Insert => Op::Put,
+            Op::Insert | Op::StrataExpiringPut => Op::Put,
             other => other,
         };
         let value = (kind == Op::Put).then(|| value.clone());
@@ -231,11 +242,16 @@ impl KeyCheck<'_> {
             last_change_ts: (kind == Op::Lock)
                 .then(|| change.map_or(Timestamp::ZERO, |(ts, _)| ts)),
             pointer_ts: self.pointer_ts(),
+            expires_at_ms: match op {
+                Op::StrataExpiringPut => self.mutation.strata_expires_at_ms,
+                _ => 0,
+            },
             ..Lock::default()
         };
         Ok(Some(StagedKey {
             key: key.clone(),
             lock,
+            expired_put,
             long_value: value.filter(|value| !is_short(value)),
             replaces_lock,
         }))
@@ -255,7 +271,7 @@ impl KeyCheck<'_> {
 
     /// Checks for lock and write conflicts. Returns the transaction's pessimistic lock, if it holds
     /// one.
-    fn check_conflicts(&self, lock: Option<Lock>) -> Result<Option<Lock>> {
+    fn check_conflicts(&self, reader: &Reader<'_>, lock: Option<Lock>) -> Result<Option<Lock>> {
         let (key, start_ts) = (&self.mutation.key, self.start_ts());
         let conflict = |other, reason| {
             Err(write_conflict(key, (start_ts, &self.request.primary_lock), other, reason).into())
@@ -297,6 +313,9 @@ impl KeyCheck<'_> {
         let Some(other) = newer.map(|(commit_ts, write)| (write.start_ts, *commit_ts)) else {
             return Ok(None);
         };
+        if self.has_only_expired(reader)? {
+            return Ok(None);
+        }
         match self.action {
             None if self.request.skip_constraint_check => Ok(None),
             None => conflict(other, Reason::Optimistic),
@@ -308,13 +327,32 @@ impl KeyCheck<'_> {
         }
     }
 
+    /// Returns whether the key's only commit since the snapshot has deleted a value that had already
+    /// expired in it. The transaction has then missed nothing. A pessimistic transaction without its
+    /// lock cannot rely on that, because it may have read the key at another time.
+    fn has_only_expired(&self, reader: &Reader<'_>) -> Result<bool> {
+        let Some((commit_ts, write)) = &self.history.last_commit else {
+            return Ok(false);
+        };
+        if self.action.is_some() || write.kind != WriteKind::Delete || write.expires_at_ms == 0 {
+            return Ok(false);
+        }
+        let (mut is_unseen, start_ts) = (false, self.start_ts());
+        let since = (commit_ts.previous(), start_ts.next());
+        reader.versions(&self.mutation.key, since, |_, earlier| {
+            is_unseen = earlier.kind != WriteKind::Rollback;
+            if is_unseen { Break(()) } else { Continue(()) }
+        })?;
+        Ok(!is_unseen && write.expires_at_ms <= start_ts.physical_ms())
+    }
+
     fn check_existence(
         &self,
         assertion: Assertion,
         change: Option<&(Timestamp, Write)>,
     ) -> Result<()> {
         let key = &self.mutation.key;
-        let exists = change.is_some_and(|(_, write)| write.kind == WriteKind::Put);
+        let exists = change.is_some_and(|(_, write)| write.is_live(self.clock_ms()));
         if exists && matches!(self.mutation.op(), Op::Insert | Op::CheckNotExists) {
             return Err(already_exists(key).into());
         }
@@ -337,6 +375,13 @@ impl KeyCheck<'_> {
 }
 
 impl Staged {
+    /// Returns the puts that have expired, and whose keys must be deleted first.
+    pub(crate) fn expired_puts(&self) -> Vec<(Bytes, Timestamp)> {
+        let keys = self.keys.iter();
+        keys.filter_map(|one| Some((one.key.clone(), one.expired_put?)))
+            .collect()
+    }
+
     /// Returns whether the staged keys need a commit timestamp from the store.
     pub(crate) fn needs_timestamp(&self, request: &PrewriteRequest) -> bool {
         !self.keys.is_empty() && (self.is_one_pc(request) || self.is_async(request))
@@ -397,6 +442,7 @@ impl Staged {
             mut lock,
             long_value,
             replaces_lock,
+            ..
         } in self.keys
         {
             if let Some(value) = long_value {

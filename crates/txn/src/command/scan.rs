@@ -82,6 +82,10 @@ fn scan_span(
         scan.direction,
         read.ts,
         |key, commit_ts, write| {
+            if !write.is_live(read.clock_ms) {
+                return Ok(Continue(()));
+            }
+            let strata_expires_at_ms = write.expires_at_ms;
             let value = if scan.key_only {
                 None
             } else {
@@ -93,6 +97,7 @@ fn scan_span(
                     key,
                     value: value.unwrap_or_default(),
                     commit_ts: if scan.need_commit_ts { commit_ts.0 } else { 0 },
+                    strata_expires_at_ms,
                     error: None,
                 },
             )

@@ -9,23 +9,27 @@
 //!   engine has no WAL, so it replays the Raft log after a crash. The replayed commands would then
 //!   see different data, depending on what the filter had dropped.
 //! * Sweep: independently of the rounds, the store resolves expired locks (`sweep`).
+//! * Expire: it also deletes the keys whose time has passed (`expiry`).
 //!
 //! Invariant: versions up to a timestamp are deleted only once no older lock remains anywhere in
 //! the cluster. Otherwise GC could delete a primary's commit record while one of its secondary
 //! locks remains, and that lock would then be wrongly rolled back.
 
+mod expiry;
 mod live;
 mod locked_regions;
 mod options;
 mod pace;
 mod resolve;
 mod sweep;
+mod tenures;
+mod timers;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::{BoxFuture, join3};
+use futures::future::{BoxFuture, join4};
 use parking_lot::Mutex;
 use strata_planted_faults::planted;
 use strata_proto::stratapb::GcReport;
@@ -36,6 +40,7 @@ pub(crate) use live::LiveTransactions;
 pub(crate) use locked_regions::LockedRegions;
 pub use options::GcOptions;
 use pace::{Pace, Rests};
+pub(crate) use timers::Timers;
 
 use crate::command::collect::{Pass, collect};
 use crate::coordinator::Coverage;
@@ -59,7 +64,7 @@ struct Progress {
 }
 
 impl TxnService {
-    /// Collects garbage for as long as the future is polled.
+    /// Collects garbage and deletes expired keys, for as long as the future is polled.
     pub fn collect_garbage(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {
             let progress = Mutex::new(Progress::default());
@@ -79,7 +84,9 @@ impl TxnService {
                     self.collect_regions(&progress, &mut led).await;
                 }
             };
-            join3(reporting, working, self.sweep_locks()).await.0
+            join4(reporting, working, self.sweep_locks(), self.expire_keys())
+                .await
+                .0
         })
     }
 

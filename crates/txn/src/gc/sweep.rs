@@ -10,7 +10,6 @@
 //! its first heartbeat.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::stream::{self, StreamExt};
@@ -20,11 +19,12 @@ use strata_proto::stratapb::OldLock;
 use strata_raftstore::ReadClass;
 
 use super::STEP_TIME;
+use super::tenures::Tenures;
 use crate::command::resolve_lock::{Found, find};
 use crate::error::Result;
 use crate::host::LedRegions;
 use crate::mvcc::Api;
-use crate::service::{Snapshot, Target, Tenure, TxnService, groups, tenure};
+use crate::service::{Snapshot, Target, TxnService, groups};
 use crate::timestamp::Timestamp;
 
 /// Maximum number of transactions per region that the sweep remembers between two searches.
@@ -46,8 +46,7 @@ const OLD_KEY_BYTES_MAX: usize = 64;
 /// The regions that this store leads, and those among them that may hold locks.
 #[derive(Default)]
 struct Swept {
-    listed: LedRegions,
-    tenures: BTreeMap<u64, Tenure>,
+    tenures: Tenures,
     /// The regions to search, each with the start timestamps of the locks that remained after its
     /// last search.
     due: BTreeMap<u64, BTreeSet<u64>>,
@@ -55,22 +54,10 @@ struct Swept {
 
 impl Swept {
     fn update(&mut self, led: LedRegions, locked: BTreeSet<u64>) {
-        let mut changed = Vec::new();
-        if !Arc::ptr_eq(&led, &self.listed) {
-            let tenures = led
-                .iter()
-                .map(|(region, term)| (region.id, tenure(region, *term)));
-            let earlier = std::mem::replace(&mut self.tenures, tenures.collect());
-            let tenures = self.tenures.iter();
-            changed.extend(
-                tenures.filter_map(|(id, now)| (earlier.get(id) != Some(now)).then_some(*id)),
-            );
-            self.listed = led;
-        }
-        for region_id in changed.into_iter().chain(locked) {
+        for region_id in self.tenures.update(led).into_iter().chain(locked) {
             self.due.entry(region_id).or_default();
         }
-        self.due.retain(|id, _| self.tenures.contains_key(id));
+        self.due.retain(|id, _| self.tenures.leads(*id));
     }
 }
 

@@ -20,6 +20,8 @@ pub(crate) struct Batch {
     /// The lowest timestamp of a new write record. GC has work in the region once the safe point
     /// reaches this timestamp.
     pub oldest_write_ts: Option<Timestamp>,
+    /// The engine keys and expiry times of the puts that expire. The region's timers must learn them.
+    pub expiring: Vec<(Vec<u8>, u64)>,
     /// What the batch adds, which decides whether a nearly full disk refuses it.
     pub growth: Growth,
 }
@@ -45,6 +47,7 @@ impl Batch {
             adds_locks: false,
             unlocked: Vec::new(),
             oldest_write_ts: None,
+            expiring: Vec::new(),
             growth: Growth::None,
         }
     }
@@ -70,13 +73,27 @@ impl Batch {
             Some(write.encode().into()),
         );
         self.oldest_write_ts = Some(self.oldest_write_ts.map_or(ts, |oldest| oldest.min(ts)));
+        if write.is_expiring() {
+            let (engine_key, time) = (mvcc_key(key, Some(ts.0)), write.expires_at_ms);
+            let stored = Bytes::copy_from_slice(&time.to_be_bytes());
+            self.push(self.api.expiries(), engine_key.clone(), Some(stored));
+            self.expiring.push((engine_key, time));
+        }
     }
 
-    /// Deletes a write record, and its long value if it has one.
+    /// Removes a put from the index of those that expire.
+    pub(crate) fn delete_expiry(&mut self, key: &[u8], ts: Timestamp) {
+        self.push(self.api.expiries(), mvcc_key(key, Some(ts.0)), None);
+    }
+
+    /// Deletes a write record, and what the other column families hold for it.
     pub(crate) fn delete_write(&mut self, key: &[u8], ts: Timestamp, write: &Write) {
         self.push(self.api.writes(), mvcc_key(key, Some(ts.0)), None);
         if write.has_long_value() {
             self.delete_value(key, write.start_ts);
+        }
+        if write.is_expiring() {
+            self.delete_expiry(key, ts);
         }
     }
 
@@ -92,15 +109,17 @@ impl Batch {
         self.push(self.api.values(), mvcc_key(key, Some(start_ts.0)), None);
     }
 
-    /// Deletes all records of a span.
-    pub(crate) fn delete_span(&mut self, span: &Span) {
-        self.changes
-            .extend(self.api.families().map(|family| EngineChange {
-                family: family.into(),
-                key: span.start.clone().into(),
-                value: None,
-                end_key: span.end.clone().into(),
-            }));
+    /// Deletes all records of a span. The index of expiring puts is named only if it has any,
+    /// because stores below its cluster level do not know it.
+    pub(crate) fn delete_span(&mut self, span: &Span, has_expiring: bool) {
+        let index = has_expiring.then_some(self.api.expiries());
+        let families = self.api.families().into_iter().chain(index);
+        self.changes.extend(families.map(|family| EngineChange {
+            family: family.into(),
+            key: span.start.clone().into(),
+            value: None,
+            end_key: span.end.clone().into(),
+        }));
     }
 
     fn push(&mut self, family: ChangedFamily, key: Vec<u8>, value: Option<Bytes>) {

@@ -37,12 +37,17 @@ pub(crate) struct Lock {
     /// this lock commits below the bound, a pointer could make reads jump over the new commit. The
     /// commit must therefore remove such pointers.
     pub pointer_ts: Timestamp,
+    /// When a put's value expires, in milliseconds since 1970, or 0 if it never does.
+    pub expires_at_ms: u64,
 }
 
 /// A read's timestamp, and what its client knows about other transactions.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ReadAt {
     pub ts: Timestamp,
+    /// Values that have expired by this time count as absent. It is the time of `ts`, unless that
+    /// is `Timestamp::MAX`.
+    pub clock_ms: u64,
     /// If set, locks never block the read. Read-committed isolation uses this.
     pub ignores_locks: bool,
     /// Start timestamps of transactions that were rolled back or will commit after `ts`, in
@@ -70,6 +75,7 @@ impl Lock {
         let record = LockRecord::decode(stored).ok()?;
         let kind = Op::try_from(record.kind).ok()?;
         let is_valid = matches!(kind, Op::Put | Op::Del | Op::Lock | Op::PessimisticLock)
+            && (kind == Op::Put || record.expires_at_ms == 0)
             && record.start_ts != 0
             && !record.primary.is_empty();
         is_valid.then(|| Lock {
@@ -85,6 +91,7 @@ impl Lock {
             secondaries: record.secondaries,
             last_change_ts: record.last_change_ts.map(Timestamp),
             pointer_ts: Timestamp(record.pointer_ts),
+            expires_at_ms: record.expires_at_ms,
         })
     }
 
@@ -102,6 +109,7 @@ impl Lock {
             secondaries: self.secondaries,
             last_change_ts: self.last_change_ts.map(|ts| ts.0),
             pointer_ts: self.pointer_ts.0,
+            expires_at_ms: self.expires_at_ms,
         };
         record.encode_to_vec()
     }
@@ -180,7 +188,7 @@ mod tests {
 
     fn full_lock() -> Lock {
         Lock {
-            kind: Op::Del,
+            kind: Op::Put,
             primary: "primary".into(),
             start_ts: Timestamp(1),
             ttl_ms: 2,
@@ -192,6 +200,7 @@ mod tests {
             secondaries: vec!["".into(), "secondary".into()],
             last_change_ts: Some(Timestamp::ZERO),
             pointer_ts: Timestamp(17),
+            expires_at_ms: 18,
         }
     }
 

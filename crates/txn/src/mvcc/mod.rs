@@ -1,10 +1,11 @@
-//! Versions and locks in three column families, as in Percolator.
+//! Versions and locks in three column families, as in Percolator, and an index in a fourth.
 //!
 //! | family | key | value |
 //! |---|---|---|
 //! | `lock` | key | the [`Lock`] of the transaction that is writing the key |
 //! | `write` | key, commit timestamp | a [`Write`]: what a transaction has committed, or that it was rolled back |
 //! | `default` | key, start timestamp | a value that is too long for its lock and write records |
+//! | `expiry` | key, commit timestamp | when a put expires. Reads use the copy in its write record |
 //!
 //! A [`Reader`] reads them from a snapshot, and a [`Batch`] collects changes. `strata_storage::keys` defines the
 //! engine keys.
@@ -64,6 +65,13 @@ impl Api {
         match self {
             Api::V1 => ChangedFamily::Default,
             Api::V2 => ChangedFamily::Default2,
+        }
+    }
+
+    fn expiries(self) -> ChangedFamily {
+        match self {
+            Api::V1 => ChangedFamily::Expiry,
+            Api::V2 => ChangedFamily::Expiry2,
         }
     }
 

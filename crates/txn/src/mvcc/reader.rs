@@ -144,6 +144,29 @@ impl<'a> Reader<'a> {
         })
     }
 
+    /// Visits the puts in a span that expire. `visit` receives the engine key and the expiry time.
+    pub(crate) fn expiries(
+        &self,
+        span: &Span,
+        mut visit: impl FnMut(&[u8], u64) -> Result<ControlFlow<()>>,
+    ) -> Result<()> {
+        let family = self.api.expiries();
+        self.scan(family, span, Direction::Forward, |engine_key, stored| {
+            // A corrupt time counts as due. The write record then decides, and corrects the timer.
+            visit(engine_key, stored.try_into().map_or(0, u64::from_be_bytes))
+        })
+    }
+
+    /// Returns whether a span holds a put that expires.
+    pub(crate) fn holds_expiring(&self, span: &Span) -> Result<bool> {
+        let mut found = false;
+        self.expiries(span, |_, _| {
+            found = true;
+            Ok(Break(()))
+        })?;
+        Ok(found)
+    }
+
     /// Like [`Reader::writes`] in the forward direction, but seeks from record to record with
     /// [`ReadView::seek_each`]. `visit` returns the engine key to seek to next.
     pub(crate) fn seek_writes(

@@ -5,11 +5,15 @@
 //! | bytes | content |
 //! |---|---|
 //! | 1 | the kind: `P`, `D`, `L` or `R` |
-//! | 1 | flags: 1 an overlapped rollback, 2 a short value follows, 4 the last change follows |
+//! | 1 | flags: 1 an overlapped rollback, 2 a short value follows, 4 the last change follows, 8 an expiry time follows |
 //! | 8 | the start timestamp, big-endian |
+//! | 0 or 8 | the expiry time of a put or deletion, big-endian |
 //! | rest | the short value of a put, or the last change of a lock or rollback in 8 bytes |
 
+use std::num::NonZero;
+
 use bytes::Bytes;
+use strata_planted_faults::planted;
 use strata_proto::kvrpcpb::Op;
 
 use super::Lock;
@@ -18,6 +22,7 @@ use crate::timestamp::Timestamp;
 const OVERLAPPED_ROLLBACK: u8 = 1;
 const SHORT_VALUE: u8 = 2;
 const LAST_CHANGE: u8 = 4;
+const EXPIRY: u8 = 8;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
@@ -62,6 +67,9 @@ pub(crate) struct Write {
     /// rollback record, it is the timestamp of the last record that is not a rollback, and is
     /// called the *pointer*. Only some rollback records have a pointer.
     pub last_change_ts: Option<Timestamp>,
+    /// When a put's value expires, in milliseconds since 1970, or 0 if it never does. The deletion
+    /// that expiry causes has the same time.
+    pub expires_at_ms: u64,
 }
 
 impl Write {
@@ -72,6 +80,7 @@ impl Write {
             short_value: None,
             has_overlapped_rollback: false,
             last_change_ts: None,
+            expires_at_ms: 0,
         }
     }
 
@@ -88,6 +97,7 @@ impl Write {
             short_value: lock.short_value.filter(|_| kind == WriteKind::Put),
             has_overlapped_rollback,
             last_change_ts: lock.last_change_ts.filter(|_| kind == WriteKind::Lock),
+            expires_at_ms: lock.expires_at_ms,
         }
     }
 
@@ -102,7 +112,15 @@ impl Write {
             WriteKind::Rollback,
         ];
         let kind = kinds.into_iter().find(|known| *known as u8 == kind)?;
-        let (short_value, last_change_ts) = match (kind, flags & !OVERLAPPED_ROLLBACK) {
+        let (expires_at_ms, rest) = match (kind, flags & EXPIRY) {
+            (_, 0) => (0, rest),
+            (WriteKind::Put | WriteKind::Delete, _) => {
+                let (time, rest) = rest.split_first_chunk()?;
+                (NonZero::new(u64::from_be_bytes(*time))?.get(), rest)
+            }
+            _ => return None,
+        };
+        let (short_value, last_change_ts) = match (kind, flags & !(OVERLAPPED_ROLLBACK | EXPIRY)) {
             (_, 0) if rest.is_empty() => (None, None),
             (WriteKind::Put, SHORT_VALUE) => (Some(Bytes::copy_from_slice(rest)), None),
             (WriteKind::Lock | WriteKind::Rollback, LAST_CHANGE) => (
@@ -117,6 +135,7 @@ impl Write {
             short_value,
             has_overlapped_rollback: flags & OVERLAPPED_ROLLBACK != 0,
             last_change_ts,
+            expires_at_ms,
         })
     }
 
@@ -127,10 +146,16 @@ impl Write {
             (None, Some(last_change)) => (LAST_CHANGE, last_change),
             (None, None) => (0, &[]),
         };
-        let flags = flag | (u8::from(self.has_overlapped_rollback) * OVERLAPPED_ROLLBACK);
+        let (expiry_flag, expiry): (u8, &[u8]) = match self.expires_at_ms {
+            0 => (0, &[]),
+            time => (EXPIRY, &time.to_be_bytes()),
+        };
+        let flags =
+            flag | expiry_flag | (u8::from(self.has_overlapped_rollback) * OVERLAPPED_ROLLBACK);
         [
             &[self.kind as u8, flags][..],
             &self.start_ts.0.to_be_bytes(),
+            expiry,
             rest,
         ]
         .concat()
@@ -146,6 +171,21 @@ impl Write {
     /// Returns whether this is a put or a deletion.
     pub(crate) fn is_change(&self) -> bool {
         matches!(self.kind, WriteKind::Put | WriteKind::Delete)
+    }
+
+    /// Returns whether this is a put whose value expires.
+    pub(crate) fn is_expiring(&self) -> bool {
+        self.kind == WriteKind::Put && self.expires_at_ms != 0
+    }
+
+    /// Returns whether this is a put whose value has expired by `clock_ms`.
+    pub(crate) fn has_expired(&self, clock_ms: u64) -> bool {
+        self.is_expiring() && self.expires_at_ms <= clock_ms
+    }
+
+    /// Returns whether this is a put whose value still exists at `clock_ms`.
+    pub(crate) fn is_live(&self, clock_ms: u64) -> bool {
+        self.kind == WriteKind::Put && (!self.has_expired(clock_ms) || planted!(ExpiredKeyRead))
     }
 
     /// Returns whether this record marks a rollback. If so, the record's timestamp is the start
@@ -203,7 +243,13 @@ mod tests {
             has_overlapped_rollback: true,
             ..write
         });
-        [kinds, overlapped].concat()
+        let changes = kinds.clone().into_iter().filter(Write::is_change);
+        let expiring = changes.map(|write| Write {
+            expires_at_ms: 9,
+            ..write
+        });
+        let all = kinds.into_iter().chain(overlapped);
+        all.chain(expiring).collect()
     }
 
     #[test]

@@ -152,6 +152,7 @@ impl TxnService {
             grants: None,
             may_use_reserve: context.disk_full_opt() != DiskFullOpt::NotAllowedOnFull,
             read: ReadAt {
+                clock_ms: 0,
                 ts: Timestamp::ZERO,
                 ignores_locks,
                 resolved: context.resolved_locks,

@@ -12,10 +12,11 @@
 //! Other modules validate requests (`admit`), synchronize with region 1 (`sync`), build error
 //! responses (`wire`), call other stores (`remote`), determine the outcome of other clients'
 //! transactions (`settle`), resolve the locks of ended ones (`leftovers`), make a client's GC wait
-//! for live ones (`client_gc`), and keep a client within its grants (`granted`).
+//! for live ones (`client_gc`), delete expired keys (`expire`), and keep a client within its grants (`granted`).
 
 mod admit;
 mod client_gc;
+mod expire;
 mod feed;
 mod granted;
 mod leftovers;
@@ -49,7 +50,7 @@ pub use wire::{Refused, call_name, context_of, denial};
 use crate::command::changes::Pushes;
 use crate::concurrency::{Claims, Demands, InFlight, Latches, Waiters};
 use crate::error::{Error, Result};
-use crate::gc::{GcOptions, LiveTransactions, LockedRegions};
+use crate::gc::{GcOptions, LiveTransactions, LockedRegions, Timers};
 use crate::host::{Host, Request, Response};
 use crate::metrics::TxnMetrics;
 use crate::timestamp::SafePoints;
@@ -78,6 +79,7 @@ pub struct TxnService {
     pub(crate) synced: Arc<Synced>,
     pub(crate) live: LiveTransactions,
     pub(crate) locked_regions: LockedRegions,
+    pub(crate) timers: Timers,
     /// What the last sweep has found.
     pub(crate) old_locks: Mutex<Vec<OldLock>>,
     has_refused_v1: AtomicBool,
@@ -102,6 +104,7 @@ impl TxnService {
             synced: Arc::default(),
             live: LiveTransactions::default(),
             locked_regions: LockedRegions::default(),
+            timers: Timers::default(),
             old_locks: Mutex::default(),
             has_refused_v1: AtomicBool::default(),
             latches: Latches::default(),

@@ -232,7 +232,7 @@ impl TxnService {
                     reader.span(&request.start_key, &request.end_key),
                 );
                 if reader.holds_records(&span)? {
-                    batch.delete_span(&span);
+                    batch.delete_span(&span, reader.holds_expiring(&span)?);
                 }
                 Ok(batch)
             },

@@ -25,6 +25,9 @@ use crate::host::{Wait, waiting, within};
 use crate::mvcc::ReadAt;
 use crate::timestamp::Timestamp;
 
+/// The timestamp of a read, and the time by which it judges whether a value has expired.
+type When = (Timestamp, u64);
+
 impl TxnService {
     /// Takes a snapshot for a read at `ts`. Any transaction that can still commit one of `keys` at
     /// or before `ts` is guaranteed to have its lock in the snapshot.
@@ -69,7 +72,7 @@ impl TxnService {
         &self,
         target: &Target,
         keys: KeySet<'_>,
-        ts: Timestamp,
+        (ts, clock_ms): When,
     ) -> Result<(Snapshot, ReadAt)> {
         let early = planted!(SafePointBeforeSnapshot).then(|| self.safe_points());
         let snapshot = self.snapshot_at(target, keys, ts).await?;
@@ -80,6 +83,7 @@ impl TxnService {
             snapshot,
             ReadAt {
                 ts,
+                clock_ms,
                 ..target.read.clone()
             },
         ))
@@ -89,13 +93,13 @@ impl TxnService {
         &self,
         target: &Target,
         keys: Vec<Bytes>,
-        ts: Timestamp,
+        when: When,
         need_commit_ts: bool,
         bytes_max: usize,
     ) -> Result<Vec<KvPair>> {
         keys.iter()
             .try_for_each(|key| self.check_key(target.api, key))?;
-        let (snapshot, read) = self.begin_read(target, KeySet::Keys(&keys), ts).await?;
+        let (snapshot, read) = self.begin_read(target, KeySet::Keys(&keys), when).await?;
         self.host
             .sample_keys(&snapshot.store.region, target.api.space(), &keys, false);
         let class = class_of(keys.len());
@@ -123,12 +127,32 @@ impl TxnService {
         }
     }
 
+    /// Runs a read. `Timestamp::MAX` names no time, so such a read asks region 1 for one, but only
+    /// if it has found a value that expires.
+    async fn read_unexpired<F: Future<Output = Result<Vec<KvPair>>>>(
+        &self,
+        target: &Target,
+        ts: Timestamp,
+        read: &impl Fn(When) -> F,
+    ) -> Result<Vec<KvPair>> {
+        let is_latest = ts == Timestamp::MAX;
+        let pairs = read((ts, if is_latest { 0 } else { ts.physical_ms() })).await?;
+        if !is_latest || pairs.iter().all(|pair| pair.strata_expires_at_ms == 0) {
+            return Ok(pairs);
+        }
+        drop(pairs);
+        let now = self.current_ts(target).await?;
+        read((ts, now.physical_ms())).await
+    }
+
     /// Runs a read. If leftover locks may have blocked it, resolves them, and runs it once more.
     async fn read_resolving<F: Future<Output = Result<Vec<KvPair>>>>(
         &self,
         target: &Target,
-        read: impl Fn() -> F,
+        ts: Timestamp,
+        read: impl Fn(When) -> F,
     ) -> Result<Vec<KvPair>> {
+        let read = || self.read_unexpired(target, ts, &read);
         let pairs = read().await?;
         if pairs.iter().all(|pair| pair.error.is_none()) {
             return Ok(pairs);
@@ -146,21 +170,23 @@ impl TxnService {
     }
 
     pub(super) async fn get(&self, target: &Target, request: GetRequest) -> Result<GetResponse> {
-        let read = || {
+        let ts = Timestamp(request.version);
+        let read = |when| {
             self.read_keys(
                 target,
                 vec![request.key.clone()],
-                Timestamp(request.version),
+                when,
                 request.need_commit_ts,
                 self.options.max_response_bytes,
             )
         };
-        let mut pairs = self.read_resolving(target, read).await?;
+        let mut pairs = self.read_resolving(target, ts, read).await?;
         let not_found = pairs.is_empty();
         let KvPair {
             error,
             value,
             commit_ts,
+            strata_expires_at_ms,
             ..
         } = pairs.pop().unwrap_or_default();
         Ok(GetResponse {
@@ -169,6 +195,7 @@ impl TxnService {
             value,
             not_found,
             commit_ts,
+            strata_expires_at_ms,
         })
     }
 
@@ -177,17 +204,18 @@ impl TxnService {
         target: &Target,
         request: BatchGetRequest,
     ) -> Result<BatchGetResponse> {
-        let read = || {
+        let ts = Timestamp(request.version);
+        let read = |when| {
             self.read_keys(
                 target,
                 request.keys.clone(),
-                Timestamp(request.version),
+                when,
                 request.need_commit_ts,
                 self.response_bytes_max(request.strata_max_response_bytes),
             )
         };
         Ok(BatchGetResponse {
-            pairs: self.read_resolving(target, read).await?,
+            pairs: self.read_resolving(target, ts, read).await?,
             ..BatchGetResponse::default()
         })
     }
@@ -196,25 +224,27 @@ impl TxnService {
         if request.sample_step > 1 {
             return Err(Error::abort("sample_step is not supported"));
         }
-        let read = || self.read_range(target, request.clone());
+        let ts = Timestamp(request.version);
+        let read = |when| self.read_range(target, request.clone(), when);
         Ok(ScanResponse {
-            pairs: self.read_resolving(target, read).await?,
+            pairs: self.read_resolving(target, ts, read).await?,
             ..ScanResponse::default()
         })
     }
 
-    async fn read_range(&self, target: &Target, request: ScanRequest) -> Result<Vec<KvPair>> {
+    async fn read_range(
+        &self,
+        target: &Target,
+        request: ScanRequest,
+        when: When,
+    ) -> Result<Vec<KvPair>> {
         let first = request.start_key.clone();
         let (direction, start, end) = match request.reverse {
             false => (Direction::Forward, request.start_key, request.end_key),
             true => (Direction::Backward, request.end_key, request.start_key),
         };
         let (snapshot, read) = self
-            .begin_read(
-                target,
-                KeySet::Range(&start, &end),
-                Timestamp(request.version),
-            )
+            .begin_read(target, KeySet::Range(&start, &end), when)
             .await?;
         let region = &snapshot.store.region;
         // The Go client sends a reverse scan without a start key to the first region instead of the

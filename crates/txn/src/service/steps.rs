@@ -69,6 +69,15 @@ impl TxnService {
         self.request_snapshot(target, false).await
     }
 
+    /// Takes a tentative snapshot, without first synchronizing with region 1.
+    pub(crate) async fn unconfirmed_snapshot(&self, target: &Target) -> Result<Snapshot> {
+        Ok(Snapshot {
+            store: self.request_snapshot(target, true).await?,
+            api: target.api,
+            safe: self.safe_points(),
+        })
+    }
+
     async fn request_snapshot(
         &self,
         target: &Target,
@@ -286,6 +295,7 @@ impl TxnService {
             adds_locks,
             unlocked,
             oldest_write_ts,
+            expiring,
             growth,
             ..
         } = batch;
@@ -307,7 +317,11 @@ impl TxnService {
             self.synced.clone(),
         );
         let locked_regions = adds_locks.then(|| self.locked_regions.clone());
+        let timers = (!expiring.is_empty()).then(|| self.timers.clone());
         let on_outcome = move |result| {
+            if let Some(timers) = timers {
+                timers.note((region_id, api), expiring);
+            }
             if let Some(regions) = locked_regions {
                 regions.note(region_id);
             }

@@ -49,6 +49,8 @@ pub(crate) struct Synced {
 #[derive(Default)]
 struct State {
     newest_ts: Timestamp,
+    /// When `newest_ts` arrived, by this store's clock.
+    newest_at: Option<Duration>,
     safe: SafePoints,
     /// The regions that this store leads, and for which it has synchronized with region 1. The GC
     /// loop removes a region's entry once this store no longer leads the region.
@@ -79,6 +81,15 @@ impl Synced {
 
     pub(crate) fn newest_ts(&self) -> Timestamp {
         self.state.lock().newest_ts
+    }
+
+    /// Estimates the cluster's time in milliseconds, and returns the age of the reading behind it.
+    pub(crate) fn clock(&self, now: Duration) -> (u64, Duration) {
+        let state = self.state.lock();
+        state.newest_at.map_or((0, Duration::MAX), |at| {
+            let age = now.saturating_sub(at);
+            (state.newest_ts.physical_ms() + age.as_millis() as u64, age)
+        })
     }
 
     pub(crate) fn learn(&self, response: &CoordinateResponse) {
@@ -263,7 +274,7 @@ impl TxnService {
 
     /// Fetches a timestamp and the safe points from region 1. The request to region 1 is always
     /// sent after this call begins. Concurrent callers can share one request.
-    pub(super) async fn sync(&self, deadline: Duration) -> Result<()> {
+    pub(crate) async fn sync(&self, deadline: Duration) -> Result<()> {
         let deadline = deadline.min(self.host.now() + SYNC_TIME);
         let unavailable =
             |why: &str| Error::unavailable(format!("cannot get a timestamp from region 1: {why}"));
@@ -282,6 +293,7 @@ impl TxnService {
         self.in_flight
             .raise_to_allocated(Timestamp(response.timestamp));
         self.synced.learn(&response);
+        self.synced.state.lock().newest_at = Some(self.host.now());
         *succeeded = number;
         Ok(())
     }

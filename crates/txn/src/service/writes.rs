@@ -9,7 +9,7 @@ use strata_planted_faults::planted;
 use strata_proto::kvrpcpb::*;
 
 use super::admit::check_commit_order;
-use super::steps::class_of;
+use super::steps::{Latched, class_of};
 use super::{Target, TxnService, granted};
 use crate::command::{
     check_secondary_locks, check_txn_status, commit, heartbeat, prewrite, rollback,
@@ -36,33 +36,19 @@ impl TxnService {
         self.raise_max_ts(target, read_ts);
         let stale_max_ts = planted!(MaxTsBeforeInFlight).then(|| self.in_flight.max_ts());
 
-        let latched = self
-            .latch_keys(target, &keys, request.encoded_len())
-            .await?;
-        self.host.sample_keys(
-            &latched.snapshot.store.region,
-            target.api.space(),
-            &keys,
-            true,
-        );
-        let (request, safe) = (Arc::new(request), latched.snapshot.safe);
-        let checked = request.clone();
-        let staged = self.compute(
-            &latched.snapshot,
-            class_of(keys.len()),
-            target.deadline(),
-            move |reader| prewrite::check(reader, &checked, safe),
-        );
-        let staged = match staged.await {
-            Err(Error::Keys(errors)) => {
-                self.confirm(target, latched).await?;
-                Box::pin(self.resolve_leftovers(target, self.leftovers(errors.iter()))).await;
-                let errors = Box::pin(self.break_commit_deadlock(target, &request, errors)).await;
-                return Err(Error::Keys(errors));
+        let request = Arc::new(request);
+        let (mut latched, mut staged) = self.stage(target, &keys, &request).await?;
+        // A key may have expired without being deleted yet. Delete it first, because watchers must
+        // learn of every expiry that a read could have seen.
+        let expired = staged.expired_puts();
+        if !expired.is_empty() {
+            drop(latched);
+            Box::pin(self.expire(target, expired)).await?;
+            (latched, staged) = Box::pin(self.stage(target, &keys, &request)).await?;
+            if !staged.expired_puts().is_empty() {
+                return Err(Error::unavailable("an expired key is not deleted yet"));
             }
-            Err(error) => return self.confirm(target, latched).await.and(Err(error)),
-            Ok(staged) => staged,
-        };
+        }
         // Only new locks count, because a repeated request may have committed already.
         let puts = staged
             .keys
@@ -122,6 +108,39 @@ impl TxnService {
         Ok(response)
     }
 
+    /// Latches a prewrite's keys, and checks them for conflicts.
+    async fn stage(
+        &self,
+        target: &Target,
+        keys: &[bytes::Bytes],
+        request: &Arc<PrewriteRequest>,
+    ) -> Result<(Latched, prewrite::Staged)> {
+        let latched = self.latch_keys(target, keys, request.encoded_len()).await?;
+        self.host.sample_keys(
+            &latched.snapshot.store.region,
+            target.api.space(),
+            keys,
+            true,
+        );
+        let (checked, safe) = (request.clone(), latched.snapshot.safe);
+        let staged = self.compute(
+            &latched.snapshot,
+            class_of(keys.len()),
+            target.deadline(),
+            move |reader| prewrite::check(reader, &checked, safe),
+        );
+        match staged.await {
+            Err(Error::Keys(errors)) => {
+                self.confirm(target, latched).await?;
+                Box::pin(self.resolve_leftovers(target, self.leftovers(errors.iter()))).await;
+                let errors = Box::pin(self.break_commit_deadlock(target, request, errors)).await;
+                Err(Error::Keys(errors))
+            }
+            Err(error) => self.confirm(target, latched).await.and(Err(error)),
+            Ok(staged) => Ok((latched, staged)),
+        }
+    }
+
     /// Validates a prewrite, and returns the keys to latch.
     fn check_prewrite(
         &self,
@@ -131,7 +150,12 @@ impl TxnService {
         let is_valid = |mutation: &&Mutation| {
             matches!(
                 Op::try_from(mutation.op),
-                Ok(Op::Put | Op::Del | Op::Lock | Op::Insert | Op::CheckNotExists)
+                Ok(Op::Put
+                    | Op::Del
+                    | Op::Lock
+                    | Op::Insert
+                    | Op::CheckNotExists
+                    | Op::StrataExpiringPut)
             )
         };
         if let Some(mutation) = request
@@ -144,6 +168,7 @@ impl TxnService {
                 mutation.op
             )));
         }
+        self.check_expiry_level(request)?;
         // Validate the secondary keys now, because lock resolvers must later be able to check them.
         if request.use_async_commit {
             request

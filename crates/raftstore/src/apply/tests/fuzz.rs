@@ -107,6 +107,7 @@ fn bodies() -> Vec<Body> {
             key: key.clone(),
             amount: i64::MAX,
             ttl_seconds: 1,
+            limits_permanent: true,
         }),
         Body::Append(AppendCommand {
             space,

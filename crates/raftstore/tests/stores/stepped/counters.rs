@@ -1,6 +1,7 @@
 //! Tests of the `Add` command.
 
 use strata_proto::stratapb::{AddCommand, AddResult, AddStatus, DataCommand, SessionOperation};
+use strata_raftstore::{ClusterLevel, EXPIRY_LEVEL, FLOOR_LEVEL};
 
 use super::*;
 
@@ -10,6 +11,8 @@ fn add(amount: i64, ttl_seconds: u64) -> DataCommand {
         key: "a".into(),
         amount,
         ttl_seconds,
+        // The leader decides this, whatever a client sends.
+        limits_permanent: true,
     }))
 }
 
@@ -51,14 +54,26 @@ fn add_changes_only_integers_and_never_overflows() {
 }
 
 #[test]
-fn counter_expires_by_the_ttl_of_the_add_that_created_it() {
-    let mut cluster = elected(3);
-    let sums = [3, 0, 100, 0, 1, 1].map(|ttl| {
-        let sum = sum(execute(&mut cluster, add(1, ttl))).unwrap();
-        cluster.run(Duration::from_millis(1200));
-        sum
-    });
-    assert_eq!(sums, [1, 2, 3, 1, 2, 3]);
+fn counter_expires_by_the_first_ttl_that_it_gets() {
+    for (level, expected) in [
+        (EXPIRY_LEVEL, [1, 2, 3, 1, 2, 1]),
+        (FLOOR_LEVEL, [1, 2, 3, 1, 2, 3]),
+    ] {
+        let mut cluster = Cluster::new(
+            3,
+            StoreOptions {
+                cluster_level: ClusterLevel::new(level),
+                ..StoreOptions::default()
+            },
+        );
+        cluster.elect_all();
+        let sums = [3, 0, 100, 0, 1, 1].map(|ttl| {
+            let sum = sum(execute(&mut cluster, add(1, ttl))).unwrap();
+            cluster.run(Duration::from_millis(1200));
+            sum
+        });
+        assert_eq!(sums, expected, "at level {level}");
+    }
 }
 
 #[test]

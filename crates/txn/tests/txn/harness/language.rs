@@ -26,8 +26,9 @@
 //! safe_points TXN GC                sets them, and starts new terms so that the leaders learn them
 //! dump [--raw]                      all column families with data
 //! ```
-//! A mutation is `KEY=VALUE`, `del:KEY`, `lock:KEY`, `insert:KEY=VALUE`, `absent:KEY` or
-//! `rollback:KEY`. By default, a request's first key is its primary key, and also selects its
+//! A mutation is `KEY=VALUE`, `del:KEY`, `lock:KEY`, `insert:KEY=VALUE`, `absent:KEY`,
+//! `rollback:KEY`, or `untilMILLISECONDS:KEY=VALUE` for a put that expires.
+//! By default, a request's first key is its primary key, and also selects its
 //! region. A timestamp is a number, `max`, or `MILLISECONDSms+LOGICAL`. In keys and values, `''` is
 //! the empty string, `v*300` is the byte `v` repeated 300 times, and a leading `~` stands for the
 //! prefix of API v2.
@@ -72,6 +73,16 @@ pub fn timestamp(text: &str) -> u64 {
 }
 
 pub fn mutation(text: &str) -> Mutation {
+    if let Some((time, put)) = text
+        .strip_prefix("until")
+        .and_then(|rest| rest.split_once(':'))
+    {
+        return Mutation {
+            op: Op::StrataExpiringPut.into(),
+            strata_expires_at_ms: time.parse().unwrap(),
+            ..mutation(put)
+        };
+    }
     let (op, rest) = match text.split_once(':') {
         None => (Op::Put, text),
         Some(("del", rest)) => (Op::Del, rest),

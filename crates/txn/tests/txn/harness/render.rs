@@ -280,7 +280,14 @@ fn write_record(stored: &[u8]) -> Option<String> {
     let kind = ["Put", "Del", "Lock", "Rollback"]
         .into_iter()
         .find(|name| name.as_bytes()[0] == kind)?;
-    let rest = match flags & !1 {
+    let (expiry, rest) = match flags & 8 {
+        0 => (String::new(), rest),
+        _ => (
+            format!(" until={}", u64::from_be_bytes(*rest.first_chunk()?)),
+            &rest[8..],
+        ),
+    };
+    let rest = match flags & !(1 | 8) {
         0 => String::new(),
         2 => format!(" value={}", show(rest)),
         4 => format!(
@@ -290,7 +297,7 @@ fn write_record(stored: &[u8]) -> Option<String> {
         _ => return None,
     };
     Some(format!(
-        "{kind} start={}{rest}{}",
+        "{kind} start={}{expiry}{rest}{}",
         show_ts(u64::from_be_bytes(*start_ts)),
         flag("overlapped_rollback", flags & 1 != 0)
     ))
@@ -301,6 +308,7 @@ fn record(cf: Cf, engine_key: &[u8], stored: &[u8]) -> Option<String> {
     let rest = match cf {
         Cf::Lock | Cf::Lock2 => return lock_record(key, stored),
         Cf::Write | Cf::Write2 => write_record(stored)?,
+        Cf::Expiry | Cf::Expiry2 => u64::from_be_bytes(stored.try_into().ok()?).to_string(),
         _ => show(stored),
     };
     let ts = !u64::from_be_bytes(engine_key[1 + length..].try_into().ok()?);
@@ -319,6 +327,8 @@ pub fn dump(engine: &MemEngine, is_raw: bool) -> Vec<String> {
         Cf::Default2,
         Cf::Raw,
         Cf::Raw2,
+        Cf::Expiry,
+        Cf::Expiry2,
     ] {
         let mut visit = |key: &[u8], stored: &[u8]| {
             let decoded = record(cf, key, stored).filter(|_| !is_raw);

@@ -23,8 +23,8 @@ use strata_proto::stratapb::{
     AccessPolicy, CoordinateResponse, Erasure, GcState, UpdateGc, Version1Use,
 };
 use strata_raftstore::{
-    Changes, CommandOutcome, Error, ReadClass, ReadJob, RegionResponse, RegionSnapshot, ReplyFn,
-    RequestBody, RequestHeader, family_cf,
+    Changes, CommandOutcome, Error, KNOWN_LEVEL, ReadClass, ReadJob, RegionResponse,
+    RegionSnapshot, ReplyFn, RequestBody, RequestHeader, family_cf,
 };
 use strata_storage::{Durability, Engine, EngineKind, MemEngine, WriteBatch, keys};
 use strata_txn::{
@@ -71,6 +71,8 @@ impl Replica {
 #[derive(Default)]
 pub struct State {
     pub now: Duration,
+    /// The decided cluster level and the one in use, unless both are the newest.
+    pub levels: Option<(u64, u64)>,
     /// The regions in key order.
     pub regions: Vec<Replica>,
     pub v1_use: Version1Use,
@@ -374,6 +376,11 @@ impl ClusterView for Node {
 
     fn policy(&self) -> Arc<AccessPolicy> {
         self.world.state.lock().policy.clone()
+    }
+
+    fn levels(&self) -> (u64, u64) {
+        let newest = (KNOWN_LEVEL, KNOWN_LEVEL);
+        self.world.state.lock().levels.unwrap_or(newest)
     }
 
     fn has_intact_logs(&self) -> bool {

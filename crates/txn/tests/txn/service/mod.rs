@@ -5,6 +5,7 @@ mod admission;
 mod client_gc;
 mod collection;
 mod demands;
+mod expiry;
 mod fairness;
 mod fast_clocks;
 mod granted;

@@ -1,0 +1,75 @@
+//! Admits puts that expire, and commits the deletion of their keys.
+
+use strata_proto::kvrpcpb::{LockInfo, Op, PrewriteRequest};
+use strata_proto::refusal::NEEDS_LEVEL;
+use strata_raftstore::EXPIRY_LEVEL;
+use strata_storage::keys::mvcc_key;
+
+use super::steps::class_of;
+use super::{Target, TxnService};
+use crate::command::expire::{Piece, Put, check};
+use crate::error::{Error, Result};
+
+impl TxnService {
+    /// Refuses a put that expires until every store can read its records.
+    pub(super) fn check_expiry_level(&self, request: &PrewriteRequest) -> Result<()> {
+        let mut ops = request.mutations.iter().map(|mutation| mutation.op());
+        if !ops.any(|op| op == Op::StrataExpiringPut) {
+            return Ok(());
+        }
+        match self.host.cluster().levels() {
+            (_, EXPIRY_LEVEL..) => Ok(()),
+            (1..EXPIRY_LEVEL, _) => Err(Error::abort(NEEDS_LEVEL.about(
+                "a TTL on a transactional key",
+                format_args!("{EXPIRY_LEVEL}: upgrade all nodes"),
+            ))),
+            // The cluster is new, or its last node has just been upgraded.
+            _ => Err(Error::unavailable(
+                "a TTL on a transactional key needs every node to have started with this version",
+            )),
+        }
+    }
+
+    /// Deletes the keys of those puts that have expired, and are still their keys' values. Returns
+    /// the engine keys and expiry times of those that are locked, or not due after all.
+    pub(crate) async fn expire(&self, target: &Target, puts: Vec<Put>) -> Result<Vec<Piece>> {
+        if puts.is_empty() {
+            return Ok(Vec::new());
+        }
+        // Region 1 has allocated this timestamp to this store, so no client starts with it.
+        let now = self.current_ts(target).await?;
+        let mut keys = Vec::from_iter(puts.iter().map(|(key, _)| key.clone()));
+        keys.sort_unstable();
+        keys.dedup();
+        let bytes = keys.iter().map(|key| key.len()).sum();
+        let latched = self.latch_keys(target, &keys, bytes).await?;
+        let checked = self.compute(
+            &latched.snapshot,
+            class_of(puts.len()),
+            target.deadline(),
+            move |reader| check(reader, &puts, now),
+        );
+        let mut expired = checked.await?;
+        let (kept, count) = (std::mem::take(&mut expired.kept), expired.keys.len());
+        let entered = expired.keys.first().map(|(first, _)| {
+            let lock = LockInfo {
+                primary_lock: first.clone(),
+                lock_version: now.0,
+                min_commit_ts: expired.floor.0,
+                ..LockInfo::default()
+            };
+            let keys = expired.keys.iter().map(|(key, _)| key.clone());
+            let index = (target.api, target.header.region_id);
+            self.in_flight.enter(index, keys, lock, None)
+        });
+        let commit_ts = (entered.as_ref()).map_or(expired.floor, |entered| entered.min_commit_ts);
+        let batch = expired.finish(now, commit_ts);
+        self.replicate_latched(target, latched, batch, entered)
+            .await?;
+        self.metrics.expired_keys.add(count as u64);
+        let pieces = kept.into_iter();
+        Ok(pieces
+            .map(|((key, ts), time)| (mvcc_key(&key, Some(ts.0)), time))
+            .collect())
+    }
+}
