@@ -101,11 +101,11 @@ impl Cluster {
                     end,
                     ..Scan::default()
                 })?;
-                while let Some(pairs) = pages.next().await? {
-                    let pairs = pairs.into_iter().map(|(key, value)| StoredPair {
-                        key,
-                        value,
-                        expires_at_ms: 0,
+                while let Some(items) = pages.next_items().await? {
+                    let pairs = items.into_iter().map(|item| StoredPair {
+                        key: item.key,
+                        value: item.value,
+                        expires_at_ms: item.expires_at_ms,
                     });
                     if !visit(Page {
                         pairs: pairs.collect(),

@@ -61,7 +61,7 @@ const MEANINGS: &[(Refusal, &[Wording])] = &[
     ),
     (Refusal::Gone, &[UNREADABLE_TIME]),
     (Refusal::OldCluster, &[OLD_NODE, NEEDS_LEVEL]),
-    (Refusal::TooLarge, &[TOO_LARGE]),
+    (Refusal::TooLarge, &[TOO_LARGE, TOO_MANY_KEYS]),
     (Refusal::CannotAdd, &[CANNOT_ADD]),
     (Refusal::TtlTooLong, &[TTL_TOO_LONG]),
     (Refusal::SplitKeyUnencoded, &[SPLIT_KEY_UNENCODED]),

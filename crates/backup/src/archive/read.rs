@@ -9,7 +9,7 @@ use strata_proto::stratapb::{ArchiveHeader, ArchiveTrailer, StoredPair, Version1
 
 use super::frame::{self, BLOCK, Frames, HEADER, PREAMBLE_BYTES, TRAILER};
 use super::{ArchiveError, Block, Summary, Tally, version};
-use crate::space::{Api, Scope, SpaceExt};
+use crate::space::{Scope, SpaceExt};
 use crate::{Progress, Space, Stage, policy};
 
 /// Reads an archive. Each block is verified before it is returned, but only the trailer proves that
@@ -95,10 +95,7 @@ impl<R: Read> Reader<R> {
         let contradiction = || corrupt("a key contradicts the header");
         let range = block.space.range(Scope::of(&self.header));
         let (start, end) = range.ok_or_else(contradiction)?;
-        let is_raw = matches!(block.space.api(), Api::Raw(_));
-        let belongs = |pair: &StoredPair| {
-            range_contains(&start, &end, &pair.key) && (is_raw || pair.expires_at_ms == 0)
-        };
+        let belongs = |pair: &StoredPair| range_contains(&start, &end, &pair.key);
         let has_space =
             block.space != Space::TxnV1 || self.header.api_v1() == Version1Use::Transactional;
         if !has_space || !block.pairs.iter().all(belongs) {

@@ -91,7 +91,7 @@ pub(super) async fn compare(
         if space == Space::TxnV1 && header.api_v1() != Version1Use::Transactional {
             continue;
         }
-        let (mut target, mut now_ms) = (Sums::new(archive.start_ms), 0);
+        let (mut target, mut now_ms) = (Sums::new(archive.start_ms), timestamp.physical as u64);
         let read = cluster.read((space, Scope::of(header)), timestamp, async |page| {
             target.add(space, &page.pairs);
             now_ms = page.clock_ms.max(now_ms);

@@ -316,9 +316,8 @@ impl Merge<'_, '_> {
         }
         match self.space.api() {
             Api::Txn(api) => {
-                let changes = batch.into_iter().map(|(key, value, _)| (key, value));
                 let client = self.cluster.txn.clone().with_api_version(api);
-                client.restore_changes(changes.collect()).await?;
+                client.restore_changes(batch).await?;
             }
             Api::Raw(space) => {
                 let (mut pairs, mut deleted) = (Vec::new(), Vec::new());

@@ -129,16 +129,14 @@ pub(super) async fn write(
 }
 
 async fn write_block(cluster: &Cluster, mut block: Block, start_ms: u64) -> Result<()> {
+    block.pairs.retain(|pair| !is_expired(pair, start_ms));
     match block.space.api() {
-        Api::Raw(space) => {
-            block.pairs.retain(|pair| !is_expired(pair, start_ms));
-            cluster.raw.load(space, block.pairs).await?;
-        }
+        Api::Raw(space) => cluster.raw.load(space, block.pairs).await?,
         Api::Txn(api) => {
             let pairs = block
                 .pairs
                 .into_iter()
-                .map(|pair| (pair.key, Some(pair.value)));
+                .map(|pair| (pair.key, Some(pair.value), pair.expires_at_ms));
             cluster
                 .txn
                 .clone()

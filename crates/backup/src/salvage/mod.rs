@@ -261,14 +261,7 @@ fn read_txn(ranges: &SalvagedRanges<'_>, api: ApiVersion, visit: Visit<'_>) -> R
     } else {
         kvrpcpb::ApiVersion::V2
     };
-    let mut visit = |key, value| {
-        visit(StoredPair {
-            key,
-            value,
-            expires_at_ms: 0,
-        })
-    };
-    strata_txn::salvage(ranges, version, &mut visit).map_err(unreadable)
+    strata_txn::salvage(ranges, version, visit).map_err(unreadable)
 }
 
 fn read_raw(ranges: &SalvagedRanges<'_>, space: RawSpace, visit: Visit<'_>) -> Result<()> {

@@ -106,8 +106,8 @@ impl Clerk {
     }
 
     /// Adds to a counter, and returns the sum. A counter is a value in decimal digits, with an
-    /// optional sign. A key that does not exist counts as 0, and is created so that it expires after
-    /// `ttl` seconds, or never if `ttl` is 0. An existing key keeps its expiry time.
+    /// optional sign. A key that does not exist counts as 0. A key that expires keeps its time, and
+    /// any other expires after `ttl` seconds, or never if `ttl` is 0.
     ///
     /// # Errors
     /// Same as [`Self::put`], plus [`Error::Refused`] if the value or the sum is not an `i64`.
@@ -117,6 +117,7 @@ impl Clerk {
             key: self.client.keys.key(key),
             amount,
             ttl_seconds: ttl,
+            ..AddCommand::default()
         });
         let outcome = self.execute(key, body).await?.outcome;
         let Some(session_answer::Outcome::Add(result)) = outcome else {

@@ -2,10 +2,11 @@
 
 use super::pairs::{Pairs, pairs};
 use super::{copy, copy_all};
-use crate::txn::{Retries, TxnResult};
+use crate::txn::{Add, Retries, TxnResult};
 use crate::{Options, Result, Scan, Timestamp, Transaction, TxnClient, TxnError, TxnOptions};
 use bytes::Bytes;
 use parking_lot::Mutex;
+use std::time::Duration;
 
 /// Runs transactions. Clones share connections, the region cache and one stream of timestamps.
 #[derive(Clone)]
@@ -179,6 +180,40 @@ impl Txn {
     pub async fn put(&mut self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> TxnResult<()> {
         self.failure
             .record(self.inner.put(key.as_ref(), copy(value)).await)
+    }
+
+    /// Sets a key's value, which expires after `ttl`.
+    ///
+    /// # Errors
+    /// Same as [`Transaction::put_with_ttl`].
+    pub async fn put_with_ttl(
+        &mut self,
+        key: impl AsRef<[u8]>,
+        value: impl AsRef<[u8]>,
+        ttl: Duration,
+    ) -> TxnResult<()> {
+        self.failure.record(
+            self.inner
+                .put_with_ttl(key.as_ref(), copy(value), ttl)
+                .await,
+        )
+    }
+
+    /// Gives a key a new TTL, and keeps its value. Returns false if the key does not exist.
+    ///
+    /// # Errors
+    /// Same as [`Transaction::touch`].
+    pub async fn touch(&mut self, key: impl AsRef<[u8]>, ttl: Duration) -> TxnResult<bool> {
+        self.failure
+            .record(self.inner.touch(key.as_ref(), ttl).await)
+    }
+
+    /// Adds to a counter, and returns the sum.
+    ///
+    /// # Errors
+    /// Same as [`Transaction::add`].
+    pub async fn add(&mut self, key: impl AsRef<[u8]>, add: Add) -> TxnResult<i64> {
+        self.failure.record(self.inner.add(key.as_ref(), add).await)
     }
 
     /// Writes a key that must not exist yet.

@@ -8,6 +8,7 @@ use super::backend::Backend;
 use super::background::Background;
 use super::grpc::Grpc;
 use super::hints::Hints;
+use super::turns::Turns;
 use super::version::HistoryCache;
 use crate::{Keyspace, Options, Result, Scheduler, Security};
 use parking_lot::Mutex;
@@ -39,6 +40,7 @@ struct Shared {
     background: Background,
     hints: Hints,
     history: HistoryCache,
+    turns: Turns,
 }
 
 impl TxnClient {
@@ -111,6 +113,10 @@ impl TxnClient {
         &self.shared.history
     }
 
+    pub(super) fn turns(&self) -> &Turns {
+        &self.shared.turns
+    }
+
     pub(super) fn hints(&self) -> &Hints {
         &self.shared.hints
     }
@@ -156,6 +162,7 @@ pub fn with_backend(backend: Arc<dyn Backend>, options: Options) -> TxnClient {
         background: Background::default(),
         hints: Hints::default(),
         history: HistoryCache::default(),
+        turns: Turns::default(),
     };
     TxnClient {
         shared: Arc::new(shared),

@@ -39,6 +39,28 @@ pub(super) struct Commit<'a> {
     /// The mutations, sorted by key. Never empty, and always includes the primary.
     pub(super) mutations: &'a [Mutation],
     pub(super) pessimistic: Option<Held>,
+    pub(super) deadline: Option<Deadline>,
+}
+
+/// The first expiry among the values on which a transaction relies. It must commit before that.
+pub(super) struct Deadline {
+    pub(super) key: Bytes,
+    pub(super) at_ms: u64,
+}
+
+impl Deadline {
+    /// Returns the last timestamp at which the value exists.
+    fn last_version(&self) -> u64 {
+        let physical = self
+            .at_ms
+            .min(Timestamp::from_version(u64::MAX).physical as u64) as i64;
+        Timestamp {
+            physical,
+            logical: 0,
+        }
+        .version()
+            - 1
+    }
 }
 
 /// The parameters that all prewrites of a transaction share.
@@ -142,7 +164,11 @@ impl<'a> Commit<'a> {
             let window = self.options.commit_window;
             let mut latest = Timestamp::from_version(self.start.version);
             latest.physical += self.start.millis_until(self.client, window) as i64;
-            max_commit_ts = latest.version();
+            let deadline = self
+                .deadline
+                .as_ref()
+                .map_or(u64::MAX, Deadline::last_version);
+            max_commit_ts = latest.version().min(deadline);
         }
         Ok(Plan {
             use_async_commit,
@@ -260,6 +286,12 @@ impl<'a> Commit<'a> {
         let first = keys.partition_point(|key| key < self.primary());
         loop {
             let version = attempts.timestamp().await?.max(minimum);
+            if let Some(deadline) = &self.deadline
+                && version > deadline.last_version()
+            {
+                let key = deadline.key.clone();
+                return Err(TxnError::Conflict { key });
+            }
             let request = |keys: &[Bytes]| commit_request(keys, self.start.version, version);
             let (sent, response) = attempts.send_first(&keys[first..], request).await?;
             let Some(error) = response.error else {

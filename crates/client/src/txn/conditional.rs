@@ -1,27 +1,32 @@
 //! Writes that commit only if their checks hold.
 //!
-//! An attempt reads the checked keys at its start timestamp, and locks them in its commit. A write
-//! to one of them in between is therefore a conflict, after which the checks run again.
+//! An attempt reads the keys that it checks, renews or adds to at its start timestamp, and locks them in
+//! its commit. A write to one of them in between is therefore a conflict, after which it runs again.
 
 use super::lease::Lease;
-use super::{Item, Retries, Transaction, TxnClient, TxnError, TxnOptions, TxnResult};
-use crate::Timestamp;
+use super::retries::Locking;
+use super::snapshot::Stored;
+use super::turns::Turn;
+use super::{Add, Item, Transaction, TxnClient, TxnError, TxnResult};
+use crate::{Scan, Timestamp};
 use bytes::Bytes;
-use std::collections::{BTreeMap, BTreeSet};
+use futures::future::{Either, select};
+use std::collections::BTreeSet;
+use std::pin::pin;
 use std::time::Duration;
 use strata_planted_faults::planted;
+use strata_proto::refusal::{TOO_LARGE, TOO_MANY_KEYS};
 
-/// How long conflicts are retried.
-const CONFLICT_TIME_MAX: Duration = Duration::from_secs(10);
-
-/// Maximum total size of the values that failed checks report.
+/// Maximum total size of the values that unmet conditions report.
 const FOUND_BYTES_MAX: usize = 64 << 10;
+/// Maximum total size of the values that one call renews, and of the keys that it finds under prefixes.
+const READ_BYTES_MAX: usize = 4 << 20;
+/// Maximum number of keys that one call deletes by prefix.
+const DELETED_KEYS_MAX: usize = 10_000;
+/// How long a call waits for other calls of its client that update the same keys.
+const TURN_TIME_MAX: Duration = Duration::from_secs(5);
 
-/// For each check that has failed on an existing key, by index: when that key was committed, and its
-/// value if that fits.
-type Found = BTreeMap<usize, (Timestamp, Option<Bytes>)>;
-
-/// A condition of [`TxnClient::write_if`].
+/// A condition of [`TxnClient::write`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Check {
     /// The key has not changed.
@@ -70,109 +75,298 @@ pub enum Conditional {
     Failed(Vec<usize>),
 }
 
+/// A change of [`TxnClient::write`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Write {
+    /// Sets a key's value, and its TTL. Without one, the key is permanent.
+    Put(Bytes, Bytes, Option<Duration>),
+    /// Deletes a key.
+    Delete(Bytes),
+    /// Deletes the keys with this prefix, except those that the call also writes. It finds at most 10,000.
+    DeletePrefix(Bytes),
+    /// Gives a key a new TTL, on condition that it exists.
+    Touch(Bytes, Duration),
+    /// Adds to a counter, on condition that the sum is within its bounds.
+    Add(Bytes, Add),
+}
+
+impl Write {
+    /// Returns the key, unless the write names a prefix.
+    pub fn key(&self) -> Option<&Bytes> {
+        match self {
+            Self::Put(key, ..) | Self::Delete(key) | Self::Touch(key, _) | Self::Add(key, _) => {
+                Some(key)
+            }
+            Self::DeletePrefix(_) => None,
+        }
+    }
+
+    fn reads(&self) -> bool {
+        matches!(self, Self::Touch(..) | Self::Add(..))
+    }
+}
+
+/// The outcome of [`TxnClient::write`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Written {
+    /// All writes were committed.
+    Committed {
+        /// The commit timestamp.
+        ts: Timestamp,
+        /// The result of each add, in order.
+        sums: Vec<i64>,
+        /// How many keys were deleted by prefix.
+        deleted: usize,
+    },
+    /// Nothing was written. These are all unmet conditions, in order.
+    Failed(Vec<Unmet>),
+}
+
+/// A check that has failed, a renewal of a key that does not exist, or an add beyond its bounds.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Unmet {
+    /// The position among the call's checks, followed by its writes.
+    pub index: usize,
+    /// When the key was committed, or `None` if it does not exist.
+    pub committed: Option<Timestamp>,
+    /// Its value, unless that would bring the total above 64 KiB.
+    pub value: Option<Bytes>,
+}
+
 impl TxnClient {
-    /// Atomically applies `writes` if all `checks` hold. A value of `None` deletes its key. Calls are
-    /// strictly serializable over the keys that they name. A check conflicts like a write, and needs
-    /// the same grant.
+    /// Atomically applies `writes` if all conditions hold. Calls are strictly serializable over the
+    /// keys that they name. A check conflicts like a write, and needs the same grant.
     ///
     /// # Errors
-    /// [`TxnError::InvalidArgument`] without a write, for an empty key, and for two writes of one key.
-    /// Otherwise the same as [`Transaction::commit`], but conflicts are retried for up to 10 s.
+    /// [`TxnError::InvalidArgument`] without a write, for an empty key or prefix, and for two writes of
+    /// one key. Otherwise the same as [`Transaction::add`] and [`Transaction::commit`], but conflicts
+    /// are retried for up to 10 s.
+    pub async fn write(&self, checks: &[Check], writes: &[Write]) -> TxnResult<Written> {
+        let invalid = |message: &str| Err(TxnError::InvalidArgument(message.into()));
+        if writes.is_empty() {
+            return invalid("a transaction needs a put or a delete");
+        }
+        if writes.contains(&Write::DeletePrefix(Bytes::new())) {
+            return invalid("a prefix to delete is empty");
+        }
+        let mut written = BTreeSet::new();
+        for key in writes.iter().filter_map(Write::key) {
+            if !written.insert(self.api.key(key)?) {
+                return invalid(&format!("key \"{}\" is written twice", key.escape_ascii()));
+            }
+        }
+        let _turns = self.await_turns(writes).await?;
+        // The adds of several clients could keep failing each other, so they queue for the key's lock.
+        // The keys under a prefix cannot be locked before they are read.
+        let locking = match writes.iter().any(Write::reads) && written.len() == writes.len() {
+            true => Locking::AfterConflict,
+            false => Locking::Never,
+        };
+        self.retry_conflicts(locking, |txn| try_write(txn, checks, writes))
+            .await
+    }
+
+    /// Waits until no other call of this client renews or adds to the same keys.
+    async fn await_turns(&self, writes: &[Write]) -> TxnResult<Vec<Turn<'_>>> {
+        let keys = writes
+            .iter()
+            .filter(|write| write.reads())
+            .filter_map(Write::key);
+        let (keys, mut turns) = (self.api.keys(&Vec::from_iter(keys))?, Vec::new());
+        let mut timer = pin!(async { self.backend().sleep(TURN_TIME_MAX).await });
+        for key in keys {
+            match select(pin!(self.turns().take(key.clone())), &mut timer).await {
+                Either::Left((turn, _)) => turns.push(turn),
+                Either::Right(_) => {
+                    let key = self.api.user_key(&key);
+                    return Err(TxnError::Conflict { key });
+                }
+            }
+        }
+        Ok(turns)
+    }
+
+    /// Like [`Self::write`], with only permanent puts. A value of `None` deletes its key.
+    ///
+    /// # Errors
+    /// Same as [`Self::write`].
     pub async fn write_if(
         &self,
         checks: &[Check],
         writes: &[(Bytes, Option<Bytes>)],
     ) -> TxnResult<Conditional> {
-        Ok(write_or_report(self, checks, writes).await?.0)
+        let writes = writes.iter().cloned().map(|(key, value)| match value {
+            Some(value) => Write::Put(key, value, None),
+            None => Write::Delete(key),
+        });
+        Ok(match self.write(checks, &Vec::from_iter(writes)).await? {
+            Written::Committed { ts, .. } => Conditional::Committed(ts),
+            Written::Failed(unmet) => {
+                Conditional::Failed(unmet.iter().map(|one| one.index).collect())
+            }
+        })
     }
+}
 
-    /// Passes new transactions to `attempt` until one ends without a conflict, or time runs out.
-    pub(super) async fn retry_conflicts<T, F: Future<Output = TxnResult<T>>>(
-        &self,
-        pessimistic: bool,
-        attempt: impl Fn(Transaction) -> F,
-    ) -> TxnResult<T> {
-        let deadline = self.backend().now() + CONFLICT_TIME_MAX;
-        let lock_timeout = self.lock_timeout.unwrap_or(Duration::MAX);
-        let client = self
-            .clone()
-            .with_lock_timeout(lock_timeout.min(CONFLICT_TIME_MAX));
-        let options = TxnOptions {
-            pessimistic,
-            strict_commit_order: true,
-            attempts: u32::MAX,
-            ..TxnOptions::default()
-        };
-        let mut retries = Retries::new(&client, options);
-        loop {
-            let txn = retries.begin().await?;
-            match attempt(txn).await {
-                Err(error) if self.backend().now() < deadline => retries.back_off(error).await?,
-                result => return result,
+async fn try_write(mut txn: Transaction, checks: &[Check], writes: &[Write]) -> TxnResult<Written> {
+    let checked = Vec::from_iter(checks.iter().map(Check::key));
+    if txn.locks.is_some() {
+        let keys = checked.iter().chain(writes.iter().filter_map(Write::key));
+        txn.lock_keys(&Vec::from_iter(keys)).await?;
+    }
+    let (stored, sums) = match judge(&mut txn, checks, writes).await? {
+        Ok(found) => found,
+        Err(unmet) => return Ok(Written::Failed(unmet)),
+    };
+    if !planted!(CheckWithoutLock) {
+        txn.lock_keys(&checked).await?;
+    }
+    let deleted = delete_prefixes(&mut txn, writes).await?;
+    let mut next_sum = sums.iter();
+    for (write, old) in writes.iter().zip(stored) {
+        match write {
+            Write::Put(key, value, ttl) => {
+                txn.put_until(key, value.clone(), txn.expiry_after(*ttl)?)
+                    .await?;
+            }
+            Write::Delete(key) => txn.delete(key).await?,
+            Write::DeletePrefix(_) => {}
+            Write::Touch(key, ttl) => {
+                let old = old.expect("the key was found");
+                txn.put_with_ttl(key, old.value, *ttl).await?;
+            }
+            Write::Add(key, add) => {
+                let sum = *next_sum.next().expect("each add has a sum");
+                txn.put_sum(key, sum, old.as_ref(), add.ttl).await?;
             }
         }
     }
+    let ts = txn.commit().await?;
+    Ok(Written::Committed { ts, sums, deleted })
 }
 
-/// Like [`TxnClient::write_if`], and also returns what the failed checks have found.
-///
-/// # Errors
-/// Same as [`TxnClient::write_if`].
-pub async fn write_or_report(
-    client: &TxnClient,
-    checks: &[Check],
-    writes: &[(Bytes, Option<Bytes>)],
-) -> TxnResult<(Conditional, Found)> {
-    if writes.is_empty() {
-        return Err(TxnError::InvalidArgument(
-            "a transaction needs a put or a delete".into(),
-        ));
-    }
-    let mut written = BTreeSet::new();
-    for (key, _) in writes {
-        if !written.insert(client.api.key(key)?) {
-            let message = format!("key \"{}\" is written twice", key.escape_ascii());
-            return Err(TxnError::InvalidArgument(message));
-        }
-    }
-    client
-        .retry_conflicts(false, |txn| try_write(txn, checks, writes))
-        .await
-}
+/// The value that each write has read, and the sum of each add.
+type Found = (Vec<Option<Stored>>, Vec<i64>);
 
-async fn try_write(
-    mut txn: Transaction,
+/// Reads the keys on which the writes depend, and decides whether all conditions hold.
+async fn judge(
+    txn: &mut Transaction,
     checks: &[Check],
-    writes: &[(Bytes, Option<Bytes>)],
-) -> TxnResult<(Conditional, Found)> {
-    let now = txn.start_timestamp();
-    let keys = Vec::from_iter(checks.iter().map(Check::key));
+    writes: &[Write],
+) -> TxnResult<Result<Found, Vec<Unmet>>> {
+    let snapshot =
+        (txn.locks.as_ref()).map_or_else(|| txn.snapshot.clone(), |locks| locks.snapshot());
+    let now = snapshot.timestamp();
+    let reading = (checks.len()..)
+        .zip(writes)
+        .filter(|(_, write)| write.reads());
+    let reading = reading.filter_map(|(index, write)| Some((index, write.key()?.clone())));
+    let (indexes, keys): (Vec<_>, Vec<_>) =
+        (checks.iter().map(Check::key).enumerate().chain(reading)).unzip();
     let mut holds = Vec::from_iter(checks.iter().map(|check| check.holds(None, now)));
-    let (mut found, mut bytes_left) = (Found::new(), FOUND_BYTES_MAX);
-    let judge = |index: usize, item: Item| {
-        holds[index] = checks[index].holds(Some(&item), now);
-        if !holds[index] {
-            // Without a copy, a small value could keep a whole response in memory.
-            let value =
-                (item.value.len() <= bytes_left).then(|| Bytes::copy_from_slice(&item.value));
-            bytes_left -= value.as_ref().map_or(0, Bytes::len);
-            found.insert(index, (item.committed, value));
+    let mut found = vec![(None, None); checks.len() + writes.len()];
+    let (mut stored, mut bytes, mut bytes_left) = (vec![None; writes.len()], 0, FOUND_BYTES_MAX);
+    let visit = |position: usize, item: Item| {
+        let index = indexes[position];
+        txn.rely_on(&item.key, item.expires_at_ms);
+        if let Some(check) = checks.get(index) {
+            holds[index] = check.holds(Some(&item), now);
+            if holds[index] {
+                return Ok(());
+            }
+        } else {
+            bytes += item.value.len();
+            check_size("renewed values", bytes)?;
+            let (value, expires_at_ms) = (Bytes::copy_from_slice(&item.value), item.expires_at_ms);
+            stored[index - checks.len()] = Some(Stored {
+                value,
+                expires_at_ms,
+            });
+            if matches!(writes[index - checks.len()], Write::Touch(..)) {
+                return Ok(());
+            }
         }
+        // Without a copy, a small value could keep a whole response in memory.
+        let value = (item.value.len() <= bytes_left).then(|| Bytes::copy_from_slice(&item.value));
+        bytes_left -= value.as_ref().map_or(0, Bytes::len);
+        found[index] = (Some(item.committed), value);
         Ok(())
     };
-    txn.snapshot.visit_items(&keys, judge).await?;
-    let failed = Vec::from_iter((0..checks.len()).filter(|&index| !holds[index]));
-    if !failed.is_empty() {
-        return Ok((Conditional::Failed(failed), found));
+    snapshot.visit_items(&keys, visit).await?;
+    let (mut sums, are_checks_met) = (Vec::new(), !holds.contains(&false));
+    for (write, old) in writes.iter().zip(&stored) {
+        holds.push(match write {
+            Write::Touch(..) => old.is_some(),
+            Write::Add(key, add) => match add.sum(key, old.as_ref()) {
+                Ok(sum) => {
+                    sums.push(sum);
+                    true
+                }
+                Err(TxnError::OutOfBounds { .. }) => false,
+                // A repeated request must learn of its receipt, whatever has become of the counter.
+                Err(_) if !are_checks_met => true,
+                Err(error) => return Err(error),
+            },
+            _ => true,
+        });
     }
-    if !planted!(CheckWithoutLock) {
-        txn.lock_keys(&keys).await?;
-    }
-    for (key, value) in writes {
-        match value {
-            Some(value) => txn.put(key, value.clone()).await?,
-            None => txn.delete(key).await?,
+    let unmet = found
+        .into_iter()
+        .enumerate()
+        .filter(|(index, _)| !holds[*index]);
+    let unmet = Vec::from_iter(unmet.map(|(index, (committed, value))| Unmet {
+        index,
+        committed,
+        value,
+    }));
+    Ok(if unmet.is_empty() {
+        Ok((stored, sums))
+    } else {
+        Err(unmet)
+    })
+}
+
+/// Deletes the keys under the writes' prefixes that no other write names, and returns their number.
+async fn delete_prefixes(txn: &mut Transaction, writes: &[Write]) -> TxnResult<usize> {
+    let (mut keys, mut bytes) = (BTreeSet::new(), 0);
+    for write in writes {
+        let Write::DeletePrefix(prefix) = write else {
+            continue;
+        };
+        let mut pages = txn.snapshot.pages(Scan {
+            keys_only: true,
+            ..Scan::prefix(prefix)
+        })?;
+        while let Some(page) = pages.next().await? {
+            for (key, _) in page {
+                bytes += key.len();
+                keys.insert(Bytes::copy_from_slice(&key));
+            }
+            check_size("keys under the prefixes", bytes)?;
+            if keys.len() > DELETED_KEYS_MAX {
+                return Err(TxnError::Refused(TOO_MANY_KEYS.about(
+                    DELETED_KEYS_MAX,
+                    ", and none was deleted: delete longer prefixes, or use `strata txn delete --prefix`",
+                )));
+            }
         }
     }
-    Ok((Conditional::Committed(txn.commit().await?), found))
+    for key in writes.iter().filter_map(Write::key) {
+        keys.remove(key);
+    }
+    for key in &keys {
+        txn.delete(key).await?;
+    }
+    Ok(keys.len())
+}
+
+fn check_size(what: &str, bytes: usize) -> TxnResult<()> {
+    match bytes <= READ_BYTES_MAX {
+        true => Ok(()),
+        false => Err(TxnError::Refused(TOO_LARGE.about(
+            format_args!("{what}: a total of {bytes}"),
+            format_args!("{READ_BYTES_MAX}: use several requests"),
+        ))),
+    }
 }

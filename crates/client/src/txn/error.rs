@@ -42,6 +42,14 @@ pub enum TxnError {
         /// The existing key.
         key: Bytes,
     },
+    /// An [add](super::Transaction::add) would take a counter beyond one of its bounds.
+    #[error("the sum for key \"{}\" would be {sum}, which is beyond its bounds", key.escape_ascii())]
+    OutOfBounds {
+        /// The counter.
+        key: Bytes,
+        /// The sum that was not written.
+        sum: i64,
+    },
     /// The cluster refused the request, for example because its timestamp has been garbage collected.
     #[error("refused: {0}")]
     Refused(String),

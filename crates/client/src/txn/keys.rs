@@ -9,7 +9,7 @@ use crate::{Keyspace, Scan};
 use bytes::Bytes;
 use strata_keys::{Mode, PREFIX_BYTES, TXN_V2_END, memcomparable};
 use strata_proto::kvrpcpb::{KeyError, LockInfo, write_conflict::Reason};
-use strata_proto::refusal::RAW_BOUNDARY;
+use strata_proto::refusal::{NEEDS_LEVEL, RAW_BOUNDARY};
 use strata_proto::stratapb::{FeedRange, FeedSpace};
 
 /// The first key after all keyspaces.
@@ -20,6 +20,8 @@ const LOST_PESSIMISTIC_LOCK: &str = "PessimisticLockNotFound";
 /// When a lock request finds that its transaction was rolled back, the store's `abort` message ends
 /// with this text.
 const ROLLED_BACK: &str = "it is already rolled back";
+/// How a store of version 0.8.0 refuses a put that expires.
+const EXPIRY_UNKNOWN: &str = "operation 10001 cannot be prewritten";
 
 pub(super) type KeyRange = strata_keys::KeyRange<Bytes>;
 
@@ -125,6 +127,10 @@ impl ApiVersion {
             || error.abort.ends_with(ROLLED_BACK)
         {
             TxnError::RolledBack
+        } else if error.abort == EXPIRY_UNKNOWN {
+            TxnError::Refused(
+                NEEDS_LEVEL.about("a TTL on a transactional key", "17: upgrade all nodes"),
+            )
         } else if !error.abort.is_empty() {
             TxnError::Refused(first_line(&error.abort))
         } else if error.txn_lock_not_found.is_some() || !error.retryable.is_empty() {

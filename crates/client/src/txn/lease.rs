@@ -17,6 +17,7 @@
 //! therefore stored in the owner's field, after [`VALUE_MARK`] and a checksum of the key. An older release
 //! sees a lock with a longer owner, and keeps the value when it renews the lock.
 
+use super::retries::Locking;
 use super::{Transaction, TxnClient, TxnError, TxnResult};
 use crate::Timestamp;
 use std::time::Duration;
@@ -363,7 +364,12 @@ impl TxnClient {
         // Each fenced write of the holder briefly locks this key, to check its token. If the holder writes
         // constantly, an optimistic renewal could conflict every time, until the lease has expired. A holder
         // therefore uses pessimistic transactions, which wait for their turn.
-        self.retry_conflicts(is_holder, |txn| try_change(txn, change))
+        let locking = if is_holder {
+            Locking::Always
+        } else {
+            Locking::Never
+        };
+        self.retry_conflicts(locking, |txn| try_change(txn, change))
             .await?
     }
 }

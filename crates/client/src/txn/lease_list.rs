@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::lease::{Lease, is_place};
+use super::retries::Locking;
 use super::{LockHolder, Snapshot, Transaction, TxnClient, TxnResult};
 use crate::Scan;
 
@@ -93,5 +94,5 @@ pub async fn delete_expired_lock(
         }
         Ok(None)
     };
-    client.retry_conflicts(false, delete).await
+    client.retry_conflicts(Locking::Never, delete).await
 }

@@ -17,6 +17,7 @@ use futures::future::{select, try_join};
 use futures::{TryStreamExt, future::ready};
 
 use super::lease::{Change, Claim, Lease, PLACE_INFIX, is_place, try_change};
+use super::retries::Locking;
 use super::{LockError, Transaction, TxnClient, TxnError, TxnResult, WatchEvent, WatchOptions};
 use crate::{Scan, Timestamp};
 
@@ -200,7 +201,7 @@ impl<'a> LockWaiter<'a> {
             None => *self.ticket.insert(client.timestamp().await?.version()),
             Some(ticket) => ticket,
         };
-        let step = client.retry_conflicts(false, |txn| self.try_step(txn, ticket));
+        let step = client.retry_conflicts(Locking::Never, |txn| self.try_step(txn, ticket));
         let sight = match step.await? {
             Step::Ended(result) => {
                 self.ticket.take_if(|_| result.is_ok());
@@ -362,7 +363,7 @@ impl Drop for LockWaiter<'_> {
                 }
                 txn.commit().await
             };
-            let _ = client.retry_conflicts(false, leave).await;
+            let _ = client.retry_conflicts(Locking::Never, leave).await;
         });
     }
 }

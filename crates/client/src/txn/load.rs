@@ -3,6 +3,7 @@
 use super::attempts::Attempts;
 use super::backend::Position;
 use super::keys::encode;
+use super::transaction::put;
 use super::{TxnClient, TxnError, TxnResult};
 use bytes::Bytes;
 use strata_proto::kvrpcpb::{Mutation, Op, PrewriteRequest};
@@ -31,31 +32,37 @@ impl TxnClient {
     /// # Errors
     /// Same as [`Self::load`].
     pub async fn load_changes(&self, changes: Vec<(Bytes, Option<Bytes>)>) -> TxnResult<()> {
-        self.commit_batches(changes, false).await
+        let changes = changes.into_iter().map(|(key, value)| (key, value, 0));
+        self.commit_batches(changes.collect(), false).await
     }
 
-    /// Like [`Self::load_changes`], but only for administrators. Quotas do not stop it.
+    /// Like [`Self::load_changes`], but only for administrators. Quotas do not stop it. Each
+    /// value comes with its expiry time, as in [`Item`](super::Item).
     ///
     /// # Errors
     /// Same as [`Self::load`].
-    pub async fn restore_changes(&self, changes: Vec<(Bytes, Option<Bytes>)>) -> TxnResult<()> {
+    pub async fn restore_changes(
+        &self,
+        changes: Vec<(Bytes, Option<Bytes>, u64)>,
+    ) -> TxnResult<()> {
         self.commit_batches(changes, true).await
     }
 
     async fn commit_batches(
         &self,
-        changes: Vec<(Bytes, Option<Bytes>)>,
+        changes: Vec<(Bytes, Option<Bytes>, u64)>,
         restores: bool,
     ) -> TxnResult<()> {
         let mut mutations = Vec::new();
-        for (key, value) in changes {
-            let op = if value.is_some() { Op::Put } else { Op::Del };
+        for (key, value, expires_at_ms) in changes {
             let key = self.api.prefixed(&key);
-            mutations.push(Mutation {
-                op: op.into(),
-                key,
-                value: value.unwrap_or_default(),
-                ..Default::default()
+            mutations.push(match value {
+                Some(value) => put(key, value, expires_at_ms),
+                None => Mutation {
+                    op: Op::Del.into(),
+                    key,
+                    ..Default::default()
+                },
             });
         }
         if !mutations.is_sorted_by(|a, b| a.key < b.key) {

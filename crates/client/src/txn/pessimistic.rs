@@ -6,6 +6,7 @@
 
 use super::attempts::Attempts;
 use super::heartbeat::{Heartbeat, Start};
+use super::snapshot::Stored;
 use super::{Snapshot, TxnClient, TxnError, TxnResult};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
@@ -52,6 +53,11 @@ impl Locks {
         self.held.get(key).copied()
     }
 
+    /// Returns a snapshot that has the latest value of every locked key.
+    pub(super) fn snapshot(&self) -> Snapshot {
+        Snapshot::new(self.client.clone(), self.for_update_version)
+    }
+
     /// Locks `keys`, one batch after another. The keys must be sorted.
     pub(super) async fn acquire(&mut self, keys: &[Bytes]) -> TxnResult<()> {
         let mut keys = keys.to_vec();
@@ -66,7 +72,7 @@ impl Locks {
     }
 
     /// Locks a key and returns its latest value.
-    pub(super) async fn acquire_and_read(&mut self, key: &Bytes) -> TxnResult<Option<Bytes>> {
+    pub(super) async fn acquire_and_read(&mut self, key: &Bytes) -> TxnResult<Option<Stored>> {
         // If this transaction has already locked the key, read it without locking it again. The
         // existing lock may have been lost, and a new lock would hide that loss from the commit.
         if let Some(version) = self.version(key) {
@@ -76,7 +82,10 @@ impl Locks {
         self.prepare(keys).await?;
         let (_, response) = self.acquire_first(keys, true).await?;
         match (&response.values[..], &response.not_founds[..]) {
-            ([value], [not_found]) => Ok((!not_found).then(|| value.clone())),
+            ([value], [not_found]) => Ok((!not_found).then(|| Stored {
+                value: value.clone(),
+                expires_at_ms: response.strata_expires_at_ms,
+            })),
             _ => Err(TxnError::Malformed(
                 "a lock was granted without its value".into(),
             )),

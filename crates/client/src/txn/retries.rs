@@ -3,6 +3,17 @@
 use super::{Transaction, TxnClient, TxnError, TxnOptions, TxnResult};
 use std::time::Duration;
 
+/// How long [`TxnClient::retry_conflicts`] retries.
+const CONFLICT_TIME_MAX: Duration = Duration::from_secs(10);
+
+/// Which attempts are pessimistic.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Locking {
+    Never,
+    AfterConflict,
+    Always,
+}
+
 impl TxnClient {
     /// Runs `body` in an optimistic transaction and commits it; see [`Self::run_with`].
     ///
@@ -40,6 +51,34 @@ impl TxnClient {
                 Ok(value) => return Ok(value),
                 Err(error) => retries.back_off(error).await?,
             }
+        }
+    }
+
+    /// Passes new transactions to `attempt` until one ends without a conflict, or time runs out.
+    pub(super) async fn retry_conflicts<T, F: Future<Output = TxnResult<T>>>(
+        &self,
+        locking: Locking,
+        attempt: impl Fn(Transaction) -> F,
+    ) -> TxnResult<T> {
+        let deadline = self.backend().now() + CONFLICT_TIME_MAX;
+        let lock_timeout = self.lock_timeout.unwrap_or(Duration::MAX);
+        let client = self
+            .clone()
+            .with_lock_timeout(lock_timeout.min(CONFLICT_TIME_MAX));
+        let options = TxnOptions {
+            pessimistic: locking == Locking::Always,
+            strict_commit_order: true,
+            attempts: u32::MAX,
+            ..TxnOptions::default()
+        };
+        let mut retries = Retries::new(&client, options);
+        loop {
+            let txn = retries.begin().await?;
+            match attempt(txn).await {
+                Err(error) if self.backend().now() < deadline => retries.back_off(error).await?,
+                result => return result,
+            }
+            retries.options.pessimistic = locking != Locking::Never;
         }
     }
 }

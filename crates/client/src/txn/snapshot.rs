@@ -19,6 +19,16 @@ pub struct Item {
     pub value: Bytes,
     /// The commit timestamp of the put.
     pub committed: Timestamp,
+    /// When the key expires, in milliseconds since 1970, or 0 if it never does. [`Snapshot::ttl`]
+    /// returns the time that is left.
+    pub expires_at_ms: u64,
+}
+
+/// A value, with its expiry time as in [`Item`].
+#[derive(Clone)]
+pub(super) struct Stored {
+    pub(super) value: Bytes,
+    pub(super) expires_at_ms: u64,
 }
 
 impl Item {
@@ -32,6 +42,7 @@ impl Item {
             key: api.user_key(&pair.key),
             value: pair.value,
             committed: Timestamp::from_version(pair.commit_ts),
+            expires_at_ms: pair.strata_expires_at_ms,
         })
     }
 }
@@ -73,7 +84,14 @@ impl Snapshot {
     /// [`super::TxnError::Refused`] if the timestamp cannot be read, and
     /// [`super::TxnError::Unavailable`] if no response arrives in time.
     pub async fn get(&self, key: &[u8]) -> TxnResult<Option<Bytes>> {
-        self.read(&self.client.api.key(key)?).await
+        let stored = self.read(&self.client.api.key(key)?).await?;
+        Ok(stored.map(|stored| stored.value))
+    }
+
+    /// Returns the seconds that an item of this snapshot has left, rounded up, or 0 if it never expires.
+    pub fn ttl(&self, item: &Item) -> u64 {
+        let now_ms = self.timestamp().physical as u64;
+        item.expires_at_ms.saturating_sub(now_ms).div_ceil(1000)
     }
 
     /// Returns the pairs for `keys`, in key order. Keys that do not exist are omitted.
@@ -136,7 +154,7 @@ impl Snapshot {
         pairs.into_iter().map(user_pair).collect()
     }
 
-    pub(super) async fn read(&self, key: &Bytes) -> TxnResult<Option<Bytes>> {
+    pub(super) async fn read(&self, key: &Bytes) -> TxnResult<Option<Stored>> {
         let request = || kvrpcpb::GetRequest {
             key: key.clone(),
             version: self.version,
@@ -146,7 +164,10 @@ impl Snapshot {
         loop {
             let response = attempts.send_to(key, request).await?;
             if response.error.is_none() {
-                return Ok((!response.not_found).then_some(response.value));
+                return Ok((!response.not_found).then_some(Stored {
+                    value: response.value,
+                    expires_at_ms: response.strata_expires_at_ms,
+                }));
             }
             let locks = self.client.api.locks(response.error)?;
             attempts.wait_for(locks, Some(self.version)).await?;

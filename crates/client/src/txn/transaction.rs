@@ -1,14 +1,16 @@
 //! A transaction's write buffer, and reads that take it into account.
 
 use super::attempts::Attempts;
-use super::commit::Commit;
+use super::commit::{Commit, Deadline};
 use super::heartbeat::Start;
 use super::pessimistic::Locks;
+use super::snapshot::Stored;
 use super::{Snapshot, TxnClient, TxnError, TxnOptions, TxnResult};
 use crate::{Scan, Timestamp};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::ops::Bound;
+use strata_planted_faults::planted;
 use strata_proto::kvrpcpb::{Mutation, Op};
 
 /// A transaction, which reads from one snapshot and commits its writes atomically.
@@ -22,11 +24,12 @@ use strata_proto::kvrpcpb::{Mutation, Op};
 /// pessimistic transaction must therefore use [`Self::get_for_update`].
 pub struct Transaction {
     pub(super) snapshot: Snapshot,
-    start: Start,
+    pub(super) start: Start,
     options: TxnOptions,
     buffer: BTreeMap<Bytes, Entry>,
     /// The locks of a pessimistic transaction, or `None` for an optimistic transaction.
     pub(super) locks: Option<Locks>,
+    deadline: Option<Deadline>,
 }
 
 /// The buffered change to one key.
@@ -43,7 +46,7 @@ enum Change {
     /// Leaves the value unchanged, but conflicts with other writers.
     #[default]
     Lock,
-    Put(Bytes),
+    Put(Stored),
     Delete,
 }
 
@@ -82,6 +85,7 @@ impl Transaction {
             start,
             options,
             buffer: BTreeMap::new(),
+            deadline: None,
         }
     }
 
@@ -103,7 +107,7 @@ impl Transaction {
     }
 
     /// Returns the buffered value of a key, or `None` if this transaction has not written it.
-    fn written(&self, key: &Bytes) -> Option<Option<Bytes>> {
+    fn written(&self, key: &Bytes) -> Option<Option<Stored>> {
         match &self.buffer.get(key)?.change {
             Change::Lock => None,
             Change::Put(value) => Some(Some(value.clone())),
@@ -117,10 +121,11 @@ impl Transaction {
     /// Same as [`Snapshot::get`].
     pub async fn get(&self, key: &[u8]) -> TxnResult<Option<Bytes>> {
         let key = self.key(key)?;
-        match self.written(&key) {
-            Some(value) => Ok(value),
-            None => self.snapshot.read(&key).await,
-        }
+        let stored = match self.written(&key) {
+            Some(stored) => stored,
+            None => self.snapshot.read(&key).await?,
+        };
+        Ok(stored.map(|stored| stored.value))
     }
 
     /// Returns the pairs for `keys`, in key order. Keys that do not exist are omitted.
@@ -131,7 +136,7 @@ impl Transaction {
         let (mut own, mut unwritten) = (Vec::new(), Vec::new());
         for key in self.snapshot.client.api.keys(keys)? {
             match self.written(&key) {
-                Some(value) => own.extend(value.map(|value| (key, value))),
+                Some(stored) => own.extend(stored.map(|stored| (key, stored.value))),
                 None => unwritten.push(key),
             }
         }
@@ -164,7 +169,7 @@ impl Transaction {
             match &entry.change {
                 Change::Lock => None,
                 Change::Put(_) if scan.keys_only => rows.insert(api.user_key(key), Bytes::new()),
-                Change::Put(value) => rows.insert(api.user_key(key), value.clone()),
+                Change::Put(stored) => rows.insert(api.user_key(key), stored.value.clone()),
                 Change::Delete => rows.remove(&api.user_key(key)),
             };
         }
@@ -179,21 +184,40 @@ impl Transaction {
     /// Reads a key and makes sure that no other transaction writes it before this transaction
     /// commits, which prevents write skew. A pessimistic transaction locks the key and gets its
     /// latest value. An optimistic transaction gets the snapshot's value, and fails to commit if
-    /// the key has been written since.
+    /// the key has been written since. Either kind fails to commit once the value has expired.
     ///
     /// # Errors
     /// Same as [`Self::get`] and [`Self::put`].
     pub async fn get_for_update(&mut self, key: &[u8]) -> TxnResult<Option<Bytes>> {
-        let key = self.key(key)?;
-        if let Some(value) = self.written(&key) {
-            return Ok(value);
+        Ok(self.read_for_update(key).await?.map(|stored| stored.value))
+    }
+
+    pub(super) async fn read_for_update(&mut self, user_key: &[u8]) -> TxnResult<Option<Stored>> {
+        let key = self.key(user_key)?;
+        if let Some(stored) = self.written(&key) {
+            return Ok(stored);
         }
-        let value = match &mut self.locks {
+        let stored = match &mut self.locks {
             Some(locks) => locks.acquire_and_read(&key).await?,
             None => self.snapshot.read(&key).await?,
         };
+        if let Some(stored) = &stored {
+            self.rely_on(user_key, stored.expires_at_ms);
+        }
         self.buffer.entry(key).or_default();
-        Ok(value)
+        Ok(stored)
+    }
+
+    /// Makes the commit conflict with a key's expiry, as it would with a deletion. Otherwise a
+    /// renewal could bring back a key that others have already seen expire.
+    pub(super) fn rely_on(&mut self, user_key: &[u8], expires_at_ms: u64) {
+        let is_earliest = (self.deadline.as_ref()).is_none_or(|known| expires_at_ms < known.at_ms);
+        if expires_at_ms != 0 && is_earliest && !planted!(CommitAfterExpiry) {
+            self.deadline = Some(Deadline {
+                key: Bytes::copy_from_slice(user_key),
+                at_ms: expires_at_ms,
+            });
+        }
     }
 
     /// Like [`Self::get_for_update`], but for several keys and without reading them. Locks are
@@ -213,13 +237,26 @@ impl Transaction {
         Ok(())
     }
 
-    /// Sets a key's value.
+    /// Sets a key's value, and makes the key permanent.
     ///
     /// # Errors
     /// [`TxnError::InvalidArgument`] for an empty key. A pessimistic transaction may also get
     /// [`TxnError::Locked`], [`TxnError::Deadlock`] or [`TxnError::Unavailable`].
     pub async fn put(&mut self, key: &[u8], value: impl Into<Bytes>) -> TxnResult<()> {
-        self.write(self.key(key)?, Change::Put(value.into())).await
+        self.put_until(key, value.into(), 0).await
+    }
+
+    pub(super) async fn put_until(
+        &mut self,
+        key: &[u8],
+        value: Bytes,
+        expires_at_ms: u64,
+    ) -> TxnResult<()> {
+        let stored = Stored {
+            value,
+            expires_at_ms,
+        };
+        self.write(self.key(key)?, Change::Put(stored)).await
     }
 
     /// Deletes a key. Deleting a key that does not exist succeeds.
@@ -237,7 +274,11 @@ impl Transaction {
     /// transaction, this call detects only a key that the transaction itself has written. If the
     /// key exists in the store, [`Self::commit`] returns the error.
     pub async fn insert(&mut self, user_key: &[u8], value: impl Into<Bytes>) -> TxnResult<()> {
-        let (key, change) = (self.key(user_key)?, Change::Put(value.into()));
+        let stored = Stored {
+            value: value.into(),
+            expires_at_ms: 0,
+        };
+        let (key, change) = (self.key(user_key)?, Change::Put(stored));
         if self.locks.is_none() && self.written(&key).is_none() {
             let inserted = true;
             self.buffer.insert(key, Entry { change, inserted });
@@ -269,7 +310,7 @@ impl Transaction {
         if self.buffer.is_empty() {
             return Ok(self.start_timestamp());
         }
-        self.check_deleted_inserts().await?;
+        self.check_replaced_inserts().await?;
         let mut mutations: Vec<_> = self.buffer.into_iter().map(mutation).collect();
         let locks = self.locks.as_mut();
         let pessimistic = locks.and_then(|locks| locks.hand_over(&mut mutations));
@@ -279,21 +320,30 @@ impl Transaction {
             options: &self.options,
             mutations: &mutations,
             pessimistic,
+            deadline: self.deadline,
         };
         commit.run().await.map(Timestamp::from_version)
     }
 
-    /// Checks the keys that this transaction inserted and then deleted, and fails if one of them
-    /// exists in the snapshot. A key that was written after the snapshot needs no check here,
+    /// Checks the keys that this transaction inserted and then deleted or gave a TTL, and fails if one
+    /// of them exists in the snapshot. A key that was written after the snapshot needs no check here,
     /// because the commit reports it as a conflict.
     ///
     /// The protocol's `CheckNotExists` mutation is not used, because it leaves no lock. A client
     /// that recovers an async commit sees only the locks, so it could commit the transaction even
     /// though the check had failed.
-    async fn check_deleted_inserts(&self) -> TxnResult<()> {
+    async fn check_replaced_inserts(&self) -> TxnResult<()> {
         let mut keys = Vec::new();
         for (key, entry) in &self.buffer {
-            if entry.inserted && matches!(entry.change, Change::Delete) {
+            if entry.inserted
+                && !matches!(
+                    entry.change,
+                    Change::Put(Stored {
+                        expires_at_ms: 0,
+                        ..
+                    })
+                )
+            {
                 keys.push(key.clone());
             }
         }
@@ -318,16 +368,38 @@ impl Transaction {
 }
 
 fn mutation((key, entry): (Bytes, Entry)) -> Mutation {
-    let (op, value) = match entry.change {
-        Change::Lock => (Op::Lock, Bytes::new()),
-        Change::Put(value) if entry.inserted => (Op::Insert, value),
-        Change::Put(value) => (Op::Put, value),
-        Change::Delete => (Op::Del, Bytes::new()),
+    let op = match entry.change {
+        Change::Lock => Op::Lock,
+        Change::Delete => Op::Del,
+        Change::Put(Stored {
+            value,
+            expires_at_ms,
+        }) => {
+            let mut put = put(key, value, expires_at_ms);
+            if entry.inserted && expires_at_ms == 0 {
+                put.set_op(Op::Insert);
+            }
+            return put;
+        }
+    };
+    Mutation {
+        op: op.into(),
+        key,
+        ..Default::default()
+    }
+}
+
+/// Returns the mutation that writes a value, which is permanent if its expiry time is 0.
+pub(super) fn put(key: Bytes, value: Bytes, expires_at_ms: u64) -> Mutation {
+    let op = match expires_at_ms {
+        0 => Op::Put,
+        _ => Op::StrataExpiringPut,
     };
     Mutation {
         op: op.into(),
         key,
         value,
+        strata_expires_at_ms: expires_at_ms,
         ..Default::default()
     }
 }

@@ -34,6 +34,8 @@ pub struct Commit {
     pub puts: u64,
     /// How many keys the commit deleted, among the keys whose history is listed.
     pub deletions: u64,
+    /// How many of those deletions the keys' TTLs have caused.
+    pub expired: u64,
     /// The lowest key that the commit wrote or deleted, among the keys whose history is listed.
     pub key: Bytes,
     /// The value that the commit gave the key. Only [`TxnClient::versions`] sets this, and it is
@@ -45,6 +47,7 @@ impl Commit {
     fn count(&mut self, change: &FeedChange) {
         self.puts += u64::from(change.value.is_some());
         self.deletions += u64::from(change.value.is_none());
+        self.expired += u64::from(change.value.is_none() && change.expires_at_ms != 0);
     }
 }
 
@@ -159,7 +162,8 @@ impl TxnClient {
                     .or_insert_with(|| self.empty_commit(change))
                     .count(change);
                 retain_newest(&mut newest, limit.saturating_add(1));
-                if change.value.is_none() {
+                // An expiry is no mistake, and no undo brings its keys back.
+                if change.value.is_none() && change.expires_at_ms == 0 {
                     *deletions.entry(change.commit_ts).or_insert(0) += 1;
                     retain_newest(&mut deletions, DELETING_COMMITS_MAX);
                 }
@@ -178,6 +182,7 @@ impl TxnClient {
             ts: Timestamp::from_version(first.commit_ts),
             puts: 0,
             deletions: 0,
+            expired: 0,
             key: Bytes::copy_from_slice(&self.api.user_key(&first.key)),
             value: None,
         }

@@ -7,7 +7,7 @@ fn found(key: &'static str, commit_ts: u64) -> Reply {
         key: key.into(),
         value: "1".into(),
         commit_ts,
-        error: None,
+        ..Default::default()
     };
     reply!(BatchGet BatchGetResponse, pairs: vec![pair])
 }
@@ -31,6 +31,7 @@ async fn items_keep_their_order_and_limit_and_need_a_commit_timestamp() {
         key: "b".into(),
         value: "1".into(),
         committed: Timestamp::from_version(5),
+        expires_at_ms: 0,
     });
     assert_eq!(
         snapshot.items(&keys, 4).await,

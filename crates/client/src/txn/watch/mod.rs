@@ -79,12 +79,14 @@ pub enum WatchEvent {
         /// The new value.
         value: Bytes,
     },
-    /// A transaction has deleted a key.
+    /// A transaction has deleted a key, or the key has expired.
     Delete {
         /// The commit timestamp.
         ts: Timestamp,
         /// The key.
         key: Bytes,
+        /// Whether the key's TTL was the cause.
+        expired: bool,
     },
     /// A range deletion may have removed keys, with events that were not yet reported. Read the
     /// range again.
@@ -317,12 +319,12 @@ impl Watcher {
                 end: api.user_key(&erasure.end_key),
             });
         }
-        let ((ts, key), value) = first?.remove_entry();
+        let ((ts, key), (value, expired)) = first?.remove_entry();
         self.buffer.bytes -= version_bytes(&key, value.as_ref());
         let (ts, key) = (Timestamp::from_version(ts), api.user_key(&key));
         Some(match value {
             Some(value) => WatchEvent::Put { ts, key, value },
-            None => WatchEvent::Delete { ts, key },
+            None => WatchEvent::Delete { ts, key, expired },
         })
     }
 
@@ -450,7 +452,8 @@ impl Watcher {
 
 struct Buffer {
     /// Values by commit timestamp and key.
-    versions: BTreeMap<(u64, Bytes), Option<Bytes>>,
+    /// Each has its value, unless it is a deletion, and whether it has an expiry time.
+    versions: BTreeMap<(u64, Bytes), (Option<Bytes>, bool)>,
     bytes: usize,
     bytes_max: usize,
     /// How many commits the current round has read.
@@ -472,7 +475,7 @@ impl Sink for Buffer {
 
     async fn page(&mut self, page: FeedPage) -> Result<(), FeedError> {
         for range in &page.cleared {
-            self.versions.retain(|(_, key), value| {
+            self.versions.retain(|(_, key), (value, _)| {
                 let is_erased = strata_keys::range_contains(&range.start, &range.end, &encode(key));
                 if is_erased {
                     self.bytes -= version_bytes(key, value.as_ref());
@@ -499,13 +502,13 @@ impl Sink for Buffer {
                 .entry((change.commit_ts, key))
                 .or_insert_with(|| {
                     self.bytes += bytes;
-                    value
+                    (value, change.expires_at_ms != 0)
                 });
         }
         while let Some(last) = self.versions.last_entry()
             && (self.bytes > self.bytes_max || last.key().0 > self.horizon)
         {
-            let ((ts, key), value) = last.remove_entry();
+            let ((ts, key), (value, _)) = last.remove_entry();
             self.bytes -= version_bytes(&key, value.as_ref());
             self.horizon = self.horizon.min(ts.saturating_sub(1));
         }
