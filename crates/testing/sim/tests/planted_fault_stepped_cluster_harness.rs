@@ -503,14 +503,29 @@ const MERGE_FAULTS: &[(Fault, Trap)] = &[
 ];
 
 const CONDITION_FAULTS: &[(Fault, Trap)] = &[
-    (Fault::CheckWithoutLock, |seed| lacks(seed, "write skew")),
-    (Fault::VersionNotCompared, |seed| lacks(seed, "lost update")),
-    (Fault::TokenNotCompared, |seed| lacks(seed, "stale token")),
+    (Fault::CheckWithoutLock, |seed| {
+        lacks(Plan::draw_with_conditions(seed), "write skew")
+    }),
+    (Fault::VersionNotCompared, |seed| {
+        lacks(Plan::draw_with_conditions(seed), "lost update")
+    }),
+    (Fault::TokenNotCompared, |seed| {
+        lacks(Plan::draw_with_conditions(seed), "stale token")
+    }),
+    (Fault::ExpiredKeyRead, |seed| {
+        lacks(Plan::draw_with_expiry(seed), "expiry and counters")
+    }),
+    (Fault::CommitAfterExpiry, |seed| {
+        lacks(Plan::draw_with_expiry(seed), "revived key")
+    }),
+    (Fault::ExpiryForgottenAtElection, |seed| {
+        lacks(Plan::draw_with_expiry(seed), "no deletion")
+    }),
 ];
 
-/// Runs conditional writes, and fails if they show this anomaly.
-fn lacks(seed: u64, anomaly: &str) -> Result<(), String> {
-    let result = Plan::draw_with_conditions(seed).run_unchecked().finish();
+/// Runs a plan, and fails if it shows this anomaly.
+fn lacks(plan: Plan, anomaly: &str) -> Result<(), String> {
+    let result = plan.run_unchecked().finish();
     let violations = result.err().unwrap_or_default();
     let mut texts = violations.iter().map(ToString::to_string);
     texts

@@ -23,6 +23,9 @@ pub enum Violation {
     /// A conditional write has committed although a check did not hold, or a lock had two holders.
     #[error("conditional writes: {0}")]
     Condition(String),
+    /// A key has expired early, late or twice, or a counter has a wrong sum.
+    #[error("expiry and counters: {0}")]
+    Expiry(String),
     /// Garbage collection has rolled back a live transaction: one that started after the safe point
     /// and has not expired.
     #[error("a live transaction is aborted: {0}")]

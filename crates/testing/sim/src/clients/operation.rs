@@ -131,7 +131,7 @@ impl ClientOperation {
                 space: space.into(),
                 key,
                 amount,
-                ttl_seconds: 0,
+                ..AddCommand::default()
             })),
             Self::CompareAndSwap { key, expected, new } => {
                 command(Body::CompareAndSwap(CompareAndSwapCommand {

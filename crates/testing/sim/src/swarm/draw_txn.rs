@@ -49,6 +49,19 @@ impl Plan {
         plan
     }
 
+    /// Draws a transactional plan in which most clients use keys that expire, and counters. With an odd
+    /// seed, consumers also follow the change feed.
+    #[must_use]
+    pub fn draw_with_expiry(seed: u64) -> Self {
+        let mut plan = [Plan::draw_txn, Plan::draw_feed][seed as usize % 2](seed);
+        plan.clients.plain = 1;
+        plan.txn = plan.txn.map(|txn| TxnSettings {
+            has_expiry: true,
+            ..txn
+        });
+        plan
+    }
+
     /// Draws a transactional plan in which consumers follow the change feed.
     #[must_use]
     pub fn draw_feed(seed: u64) -> Self {
@@ -193,6 +206,7 @@ fn draw_settings(rng: &mut ChaCha8Rng) -> TxnSettings {
         has_neighbor: false,
         has_aborts: false,
         has_conditions: false,
+        has_expiry: false,
         feed: None,
         pessimistic_percent: one_of(rng, &[0, 30, 30, 100]),
         two_phase_percent: one_of(rng, &[0, 30, 30, 100]),

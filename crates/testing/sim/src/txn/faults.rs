@@ -10,7 +10,7 @@ use rand_chacha::ChaCha8Rng;
 use strata_keys::memcomparable;
 use strata_raftstore::{Request, RequestBody, SYSTEM_REGION_ID};
 
-use super::{conditions, prefixed};
+use super::{conditions, expiry, prefixed};
 use crate::cluster::Cluster;
 use crate::world::network::between;
 
@@ -47,6 +47,9 @@ impl Cluster {
     fn draw_boundary(&self, rng: &mut ChaCha8Rng) -> Bytes {
         if self.txn().settings.has_conditions && rng.random_ratio(3, 4) {
             return memcomparable::encode(&conditions::draw_key(rng)).into();
+        }
+        if self.txn().settings.has_expiry && rng.random_ratio(3, 4) {
+            return memcomparable::encode(&expiry::draw_key(rng)).into();
         }
         let api = self.journal().spaces.choose(rng).expect("a space").api;
         let key = self.txn().keys.choose(rng).expect("a key");

@@ -78,6 +78,7 @@ impl Cluster {
             return vec![violation];
         }
         let conditions = self.journal().conditions.check();
+        let expiry = self.journal().expiry.check();
         let (journal, accounts) = (self.journal(), self.txn().keys.len());
         let results = journal.spaces.iter().flat_map(|space| {
             let by_values = match space.workload {
@@ -91,6 +92,7 @@ impl Cluster {
         anomalies
             .map(Violation::Isolation)
             .chain(conditions)
+            .chain(expiry)
             .collect()
     }
 
@@ -163,6 +165,13 @@ impl Cluster {
         }) {
             let detail = "a transaction does not finish".to_owned();
             return Err(Violation::NoProgress(detail));
+        }
+        // A stopped client's lock delays an expiry, until the sweep or GC resolves it.
+        let undeleted = |cluster: &Cluster| cluster.journal().expiry.undeleted();
+        if undeleted(self).is_some()
+            && !self.run_until(COLLECTION_MAX, |it| undeleted(it).is_none())
+        {
+            return Err(Violation::Expiry(undeleted(self).unwrap_or_default()));
         }
         let last_ts = self.visit_spaces(Locks::Shared)?;
         FeedModel::finish(self, last_ts)?;

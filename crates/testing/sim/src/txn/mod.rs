@@ -12,6 +12,7 @@
 //! | `neighbor`, `aborts` | another application that misbehaves, and an administrator who aborts transactions |
 //! | `feed` | consumers of the change feed, and their checks |
 //! | `conditions` | conditional writes and locks, and their checks |
+//! | `expiry` | keys that expire and counters, and their checks |
 //! | `faults` | splits, leader transfers and stalled proposals |
 //! | `live`, `waits` | checks that GC spares live transactions, and that a cancelled waiter gets no lock |
 //! | `stored`, `finish` | checks of stored records, and the end of a run |
@@ -20,6 +21,7 @@ mod aborts;
 mod backend;
 mod conditions;
 mod counters;
+mod expiry;
 mod faults;
 mod feed;
 mod finish;
@@ -126,6 +128,9 @@ pub struct TxnSettings {
     /// Whether another application uses conditional writes and locks.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_conditions: bool,
+    /// Whether another application uses keys that expire, and counters.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_expiry: bool,
     /// If set, consumers follow the change feed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub feed: Option<FeedSettings>,
@@ -151,6 +156,7 @@ struct Journal {
     live: LiveTransactions,
     feed: feed::FeedModel,
     conditions: conditions::ConditionModel,
+    expiry: expiry::ExpiryModel,
     /// The transactions whose commit had an unknown outcome, and whose client then tried to roll
     /// them back.
     rolled_back: BTreeSet<u64>,
@@ -248,6 +254,9 @@ impl Cluster {
         }
         if settings.has_conditions {
             conditions::start(self);
+        }
+        if settings.has_expiry {
+            expiry::start(self);
         }
         if let Some(feed) = settings.feed {
             feed::FeedModel::start(self, feed);

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use prost::Message;
 use strata_client::txn::ApiVersion;
 use strata_keys::{memcomparable, range_contains};
@@ -17,7 +17,7 @@ use strata_storage::{
 
 use super::feed::FeedModel;
 use super::feed::{AWAITED, ERASABLE, UNDOABLE};
-use super::{conditions, key_prefix, neighbor};
+use super::{conditions, expiry, key_prefix, neighbor};
 use crate::checks::violation::Violation;
 use crate::cluster::Cluster;
 use strata_checker::txn_history::{CommitKind, CommitRecord};
@@ -29,6 +29,8 @@ const FAMILIES: [(ApiVersion, [Cf; 3]); 2] = [
 ];
 /// The flag that marks a write record with an inline value.
 pub(super) const SHORT_VALUE: u8 = 2;
+/// The flag that marks a write record with an expiry time.
+const EXPIRY: u8 = 8;
 
 /// Parses the key and timestamp from an engine key. The timestamp of a lock is 0.
 pub(super) fn parse_key(engine_key: &[u8]) -> (Bytes, u64) {
@@ -48,6 +50,13 @@ pub(super) fn parse_write(stored: &[u8]) -> (Option<CommitKind>, u64) {
     };
     let start_ts = stored[2..10].try_into().expect("eight bytes");
     (kind, u64::from_be_bytes(start_ts))
+}
+
+/// Parses the expiry time of a put or deletion, which is 0 if it has none, and its inline value.
+pub(super) fn parse_content(stored: &Bytes) -> (u64, Bytes) {
+    let mut rest = stored.slice(10..);
+    let has_expiry = stored[1] & EXPIRY != 0;
+    (if has_expiry { rest.get_u64() } else { 0 }, rest)
 }
 
 /// The data of a region's most up-to-date replica.
@@ -113,6 +122,9 @@ impl Replica<'_> {
                 return Some(format!("long values {stored:?} are stored for {needed:?}"));
             }
         }
+        if let Some((put, _)) = self.records(Cf::Expiry2).first() {
+            return Some(format!("{put:?} is still in the index of expiring puts"));
+        }
         self.lock_up_to(u64::MAX)
     }
 }
@@ -159,6 +171,10 @@ impl Cluster {
             journal.live.exempt(start_ts);
             if key.starts_with(conditions::KEYSPACE) {
                 journal.conditions.on_commit(key, commit_ts, kind, value);
+                continue;
+            }
+            if key.starts_with(expiry::KEYSPACE) {
+                journal.expiry.on_commit(key, commit_ts, value);
                 continue;
             }
             let foreign = [ERASABLE, UNDOABLE, AWAITED.as_bytes()];

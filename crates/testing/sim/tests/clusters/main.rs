@@ -17,6 +17,7 @@ mod control_plane;
 mod copies;
 mod damage;
 mod default_swarm;
+mod expiry;
 mod feed;
 mod gateways;
 mod history;

@@ -75,6 +75,7 @@ pub fn calm_reading(
         has_neighbor: false,
         has_aborts: false,
         has_conditions: false,
+        has_expiry: false,
         feed: None,
     };
     let mut feed = FeedSettings {

@@ -29,7 +29,7 @@ use strata_client::txn::ApiVersion;
 use strata_keys::{Mode, memcomparable};
 use strata_storage::{Cf, Change, WriteBatch, keys};
 
-use super::stored::{SHORT_VALUE, parse_key, parse_write};
+use super::stored::{SHORT_VALUE, parse_content, parse_key, parse_write};
 use super::transport::DISK_FULL;
 use super::{Journal, SUPERVISOR};
 use crate::checks::violation::Violation;
@@ -199,7 +199,9 @@ impl FeedModel {
             return Ok(());
         }
         let value = match parse_write(value) {
-            (Some(CommitKind::Put), _) if value[1] & SHORT_VALUE != 0 => Some(value.slice(10..)),
+            (Some(CommitKind::Put), _) if value[1] & SHORT_VALUE != 0 => {
+                Some(parse_content(value).1)
+            }
             (Some(CommitKind::Put), start_ts) => {
                 Some(self.long_values[&(space, key.clone(), start_ts)].clone())
             }

@@ -65,7 +65,7 @@ async fn undo(client: &TxnClient, to: Timestamp, has_begun: &mut bool) -> TxnRes
     {
         let value = wanted.get(&key).cloned();
         *has_begun = true;
-        client.restore_changes(vec![(key, value)]).await?;
+        client.restore_changes(vec![(key, value, 0)]).await?;
     }
     Ok(())
 }

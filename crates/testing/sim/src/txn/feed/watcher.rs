@@ -46,7 +46,7 @@ impl Seen {
     fn on_event(&mut self, model: &mut FeedModel, event: WatchEvent) -> Result<(), String> {
         let (place, value) = match event {
             WatchEvent::Put { ts, key, value } => ((ts.version(), key), Some(value)),
-            WatchEvent::Delete { ts, key } => ((ts.version(), key), None),
+            WatchEvent::Delete { ts, key, .. } => ((ts.version(), key), None),
             WatchEvent::Erased { start, end, .. } => {
                 model.record.watched += 1;
                 self.erased.push((start, end));

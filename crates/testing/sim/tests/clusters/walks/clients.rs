@@ -57,6 +57,7 @@ impl Clients {
             has_neighbor: false,
             has_aborts: false,
             has_conditions: false,
+            has_expiry: false,
             feed: None,
             ..plan.txn.expect("a transactional plan")
         };
