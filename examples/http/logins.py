@@ -1,4 +1,4 @@
-"""Logins that expire, and a limit on the requests of each user. Both use raw keys.
+"""Logins that expire, and a limit on the requests of each user.
 
     python3 logins.py http://localhost:2379 APP login USER
     python3 logins.py http://localhost:2379 APP request TOKEN
@@ -16,13 +16,13 @@ REQUESTS_PER_MINUTE = 5
 
 def log_in(api: Api, app: str, user: str, seconds: int = LOGIN_SECONDS) -> str:
     token = secrets.token_hex(16)
-    api.repeat("PUT", "kv/", {"user": user}, key=f"{app}/login/{token}", ttl=str(seconds))
+    api.repeat("PUT", "txn/", {"user": user}, key=f"{app}/login/{token}", ttl=str(seconds))
     return token
 
 
 def user_of(api: Api, app: str, token: str) -> str | None:
     try:
-        return api.repeat("GET", "kv/", key=f"{app}/login/{token}")["user"]
+        return api.repeat("GET", "txn/", key=f"{app}/login/{token}")["user"]
     except ApiError as error:
         if error.code != "not-found":
             raise
@@ -34,8 +34,8 @@ def is_allowed(api: Api, app: str, user: str, seconds: int = 60) -> bool:
 
     An add that is repeated after a lost response may count twice, which only makes a limit stricter.
     """
-    add = {"key": f"{app}/rate/{user}", "add": 1, "ttl": seconds}
-    return api.repeat("POST", "kv", add)["sum"] <= REQUESTS_PER_MINUTE
+    add = {"key": f"{app}/rate/{user}", "by": 1, "ttl": seconds}
+    return api.repeat("POST", "txn", {"add": [add]})["sums"][0] <= REQUESTS_PER_MINUTE
 
 
 if __name__ == "__main__":
@@ -47,6 +47,6 @@ if __name__ == "__main__":
             user = user_of(api, app, token)
             print("unknown" if user is None else user if is_allowed(api, app, user) else "limited")
         case [url, app, "logout", token]:
-            Api(url).repeat("DELETE", "kv/", key=f"{app}/login/{token}")
+            Api(url).repeat("DELETE", "txn/", key=f"{app}/login/{token}")
         case _:
             sys.exit(__doc__)

@@ -9,7 +9,7 @@ from typing import Any
 ROOT = Path(__file__).resolve().parents[2]
 FILE = ROOT / "crates/gateway/src/openapi.json"
 SPEC = json.loads(FILE.read_text())
-TYPES = {dict: "object", list: "array", str: "string", int: "integer", type(None): "null"}
+TYPES = {dict: "object", list: "array", str: "string", int: "integer", bool: "boolean", type(None): "null"}
 
 
 def resolve(node: Any) -> Any:

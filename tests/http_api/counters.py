@@ -70,13 +70,15 @@ def test_other_values_and_overflows_are_refused(api: Client) -> None:
     equal(add(api, api.prefix, -(2**63)), -1)
 
 
-def test_ttl_applies_only_to_a_new_counter_and_can_be_read(api: Client) -> None:
-    expiring, permanent = (api.prefix + name for name in "ab")
-    for first, second in [(900, 0), (90_000, 900), (0, 900)]:
-        add(api, expiring, 1, ttl=first)
-        add(api, permanent, 1, ttl=second)
+def test_ttl_applies_only_to_a_counter_without_one_and_can_be_read(api: Client) -> None:
+    expiring, refunded = (api.prefix + name for name in "ab")
+    for ttl in [900, 90_000, 0]:
+        add(api, expiring, 1, ttl=ttl)
     assert 0 < ttl_of(api, expiring) <= 900
-    equal(ttl_of(api, permanent), 0)
+    add(api, refunded, -1)
+    equal(ttl_of(api, refunded), 0)
+    # A new cluster needs a moment to reach the level of this rule.
+    eventually(lambda: (add(api, refunded, 1, ttl=900), ttl_of(api, refunded))[1])
     equal(api.get(f"kv/{expiring}?with_ttl=true"), b"3")
     api.expect("not-found", "GET", f"kv/{api.prefix}?with_ttl=true")
 
@@ -109,6 +111,6 @@ def test_recipe_limits_each_user_until_the_logout(api: Client) -> None:
 def test_recipe_ends_logins_and_periods_although_requests_continue(api: Client) -> None:
     app, client = api.prefix, Api(api.urls[0])
     token = logins.log_in(client, app, "alice", 1)
-    add(api, f"{app}/rate/alice", 1000, ttl=1)
+    api.txn(add=[{"key": f"{app}/rate/alice", "by": 1000, "ttl": 1}])
     eventually(lambda: logins.is_allowed(client, app, "alice"))
     eventually(lambda: logins.user_of(client, app, token) is None)

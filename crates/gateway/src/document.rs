@@ -89,7 +89,7 @@ impl Document {
 impl Problem {
     /// Only a problem with stored values needs the budget.
     pub(crate) fn into_response(self, budget: &Arc<MemoryBudget>) -> Response {
-        let mut output = match self.member {
+        let mut output = match self.member.as_deref() {
             None | Some(Member::Owner(_)) => Document::new(&MemoryBudget::new(usize::MAX)),
             Some(_) => Document::new(budget),
         };

@@ -81,11 +81,15 @@ pub(crate) enum Member {
     #[serde(untagged)]
     Checks {
         failed: Vec<usize>,
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        failed_touch: Vec<usize>,
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        failed_add: Vec<usize>,
         current: Vec<Current>,
     },
 }
 
-/// What a failed check has found.
+/// What a failed check, touch or add has found.
 #[derive(Debug, Clone, Serialize)]
 pub(crate) struct Current {
     pub(crate) key: Data,
@@ -102,7 +106,7 @@ pub(crate) struct Problem {
     pub(crate) code: Code,
     pub(crate) detail: String,
     #[serde(flatten)]
-    pub(crate) member: Option<Member>,
+    pub(crate) member: Option<Box<Member>>,
     #[serde(skip)]
     pub(crate) allowed_methods: Option<&'static str>,
 }
@@ -124,7 +128,7 @@ impl Problem {
     }
 
     pub(crate) fn with(mut self, member: Member) -> Self {
-        self.member = Some(member);
+        self.member = Some(Box::new(member));
         self
     }
 

@@ -110,7 +110,7 @@ fn fuzz_transaction_scripts() {
         let value = mutator.noise(20);
         let quoted = |bytes| format!("\"{}\"", text::escape(bytes).replace('"', "\\x22"));
         let line = format!("put {} {}", quoted(&key), quoted(&value));
-        let put = Operation::Put(key.into(), value.into());
+        let put = Operation::Put(key.into(), value.into(), None);
         assert_eq!(script::parse(line.as_bytes(), false).unwrap(), [put]);
     });
     if strata_mutator::is_whole_run() {

@@ -52,6 +52,15 @@ async fn counters_ttls_and_hints_work_from_the_start() {
 }
 
 #[tokio::test]
+async fn transactional_keys_expire_and_count_from_the_start() {
+    if !has_tools("HTTP API", &["python3"]) {
+        return;
+    }
+    let cluster = Cluster::start_stable().await;
+    cluster.start_http_tests(&["expiry"]).succeeded().await;
+}
+
+#[tokio::test]
 async fn key_browser_shows_keys_and_their_history() {
     if !has_tools("HTTP API", &["python3"]) {
         return;

@@ -40,6 +40,8 @@ pub(super) async fn of_key(call: &Call<'_>, place: &Place) -> Result<Html> {
                 @if index > 1 {
                     a href=(place.link(&[("key", &place.key.0), ("since", version.as_bytes())])) { "Compare with the value at the top" }
                 }
+            } @else if commit.expired > 0 {
+                "expired"
             } @else {
                 b.state-bad { "deleted" }
             }
@@ -53,7 +55,8 @@ pub(super) async fn of_prefix(call: &Call<'_>, place: &Place) -> Result<Html> {
     let changes = |_, commit: &Commit| {
         let (key, deletions) = (&commit.key.0, commit.entry.deletions);
         html! {
-            @if deletions > 0 { b.state-bad { (deletions) " deleted" } " " }
+            @if deletions > commit.expired { b.state-bad { (deletions - commit.expired) " deleted" } " " }
+            @if commit.expired > 0 { (commit.expired) " expired " }
             @if commit.puts > 0 { (commit.puts) " written " }
             @if commit.puts + deletions > 1 { "starting at " }
             a href=(place.link(&[("key", key)])) { code { (abbreviated(key)) } }

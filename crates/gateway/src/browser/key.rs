@@ -20,18 +20,18 @@ struct Shown {
     text: String,
     /// Whether the text ends with white space, which a reader cannot see.
     is_padded: bool,
-    /// The seconds until a raw key expires, or 0 for never.
-    ttl: Option<u64>,
+    /// The seconds until the key expires, or 0 for never.
+    ttl: u64,
 }
 
 impl Shown {
-    fn of(value: Bytes) -> Self {
+    fn of(value: Bytes, ttl: u64) -> Self {
         let text = value::text(&value);
         Shown {
             size: ByteSize(value.len() as u64),
             is_padded: text.ends_with(char::is_whitespace),
             text,
-            ttl: None,
+            ttl,
         }
     }
 }
@@ -41,9 +41,7 @@ async fn read_raw(call: &Call<'_>, place: &Place) -> Result<Shown> {
         return Err(Code::Invalid.because("raw keys have no earlier versions"));
     }
     let (value, seconds) = kv::value_with_ttl(call).await?;
-    let mut shown = Shown::of(value);
-    shown.ttl = Some(seconds);
-    Ok(shown)
+    Ok(Shown::of(value, seconds))
 }
 
 pub(super) async fn show(call: &Call<'_>, place: &Place) -> Result<Html> {
@@ -52,7 +50,9 @@ pub(super) async fn show(call: &Call<'_>, place: &Place) -> Result<Html> {
         true => ("kv/", read_raw(call, place).await),
         false => (
             "txn/",
-            read::value(call, |value, _| Ok(Shown::of(value))).await?.0,
+            read::value(call, |value, _, ttl| Ok(Shown::of(value, ttl)))
+                .await?
+                .0,
         ),
     };
     let found = match found {
@@ -70,9 +70,8 @@ pub(super) async fn show(call: &Call<'_>, place: &Place) -> Result<Html> {
                 " · " (shown.size)
                 @if shown.is_padded { " · ends with a line break or a space" }
                 @match shown.ttl {
-                    Some(0) => " · never expires",
-                    Some(seconds) => { " · expires in " (lasting(seconds)) },
-                    None => {},
+                    0 => " · never expires",
+                    seconds => { " · expires in " (lasting(seconds)) },
                 }
             }
             " · " a href={ "find?by=hex&mode=" (if is_raw { "raw" } else { "txn" }) "&" (search) } { "its region" }
@@ -109,12 +108,12 @@ pub(super) async fn show(call: &Call<'_>, place: &Place) -> Result<Html> {
 
 /// Renders the changes of the key's value between the page's two times.
 pub(super) async fn compare(call: &mut Call<'_>, place: &Place) -> Result<Html> {
-    let new = read::value(call, |value, _| Ok(value)).await?.0.ok();
+    let new = read::value(call, |value, _, _| Ok(value)).await?.0.ok();
     // This value stays in memory during the second read.
     let mut reservation = call.gateway.budget.reservation();
     reservation.resize(new.as_ref().map_or(0, Bytes::len))?;
     call.query.set("at", place.since.clone());
-    let old = read::value(call, |value, _| Ok(value)).await?.0.ok();
+    let old = read::value(call, |value, _, _| Ok(value)).await?.0.ok();
     Ok(html! {
         h2 { "Compared with its value " (moment(&place.since).unwrap_or_default()) }
         @match new {

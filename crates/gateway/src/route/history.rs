@@ -61,6 +61,8 @@ pub(crate) struct Commit {
     #[serde(flatten)]
     pub(crate) entry: Entry,
     pub(crate) puts: u64,
+    /// How many of the deletions are expiries.
+    pub(crate) expired: u64,
     /// The first of the listed keys that the commit has changed.
     pub(crate) key: Data,
     pub(crate) value: Option<Data>,
@@ -135,6 +137,7 @@ pub(crate) async fn read(call: &Call<'_>, limit: usize) -> Result<History> {
     let items = page.items.iter().map(|commit| Commit {
         entry: entry(commit.ts, commit.deletions),
         puts: commit.puts,
+        expired: commit.expired,
         key: Data(commit.key.clone()),
         value: commit.value.clone().map(Data),
     });

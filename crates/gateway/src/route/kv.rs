@@ -8,7 +8,7 @@ use strata_client::clerk::Clerk;
 use tokio::sync::Notify;
 
 use super::page::Page;
-use super::{Call, JSON, Visit, absent, content, no_content, only};
+use super::{Call, JSON, TTL, Visit, absent, content, no_content, only};
 use crate::clients::hints::Kind;
 use crate::json::{self, Data, Integer};
 use crate::problem::{Code, Member, Result};
@@ -19,7 +19,7 @@ pub(super) async fn get(call: &Call<'_>) -> Result<Response> {
     if call.query.flag("with_ttl")? {
         let (value, seconds) = Box::pin(value_with_ttl(call)).await?;
         let mut response = call.value(&value)?;
-        response.headers_mut().insert("strata-ttl", seconds.into());
+        response.headers_mut().insert(TTL, seconds.into());
         return Ok(response);
     }
     let client = call.clients().await?.raw;

@@ -34,6 +34,8 @@ use crate::slot::Slot;
 use crate::{Gateway, Response};
 
 const JSON: &str = "application/json";
+/// The header with the seconds until a key expires.
+const TTL: &str = "strata-ttl";
 
 /// A request whose route is known.
 pub(crate) struct Call<'a> {
@@ -47,10 +49,10 @@ pub(crate) struct Call<'a> {
     pub(crate) body: Bytes,
 }
 
-/// Receives a scan's items: each key, its value, and its version if it is transactional. Returns whether
-/// the scan should continue.
+/// Receives a scan's items: each key, its value, and its version and TTL if it is transactional. Returns
+/// whether the scan should continue.
 pub(crate) type Visit<'a> =
-    &'a mut (dyn FnMut(Bytes, Bytes, Option<Version>) -> Result<bool> + Send);
+    &'a mut (dyn FnMut(Bytes, Bytes, Option<(Version, u64)>) -> Result<bool> + Send);
 
 type Handler = for<'a> fn(&'a Call<'a>) -> BoxFuture<'a, Result<Response>>;
 
@@ -58,8 +60,10 @@ type Handler = for<'a> fn(&'a Call<'a>) -> BoxFuture<'a, Result<Response>>;
 /// follows that slash or is a parameter.
 fn find(route: &str, method: &Method) -> Result<(&'static str, Handler)> {
     let found: (_, Handler) = match (route, method.as_str()) {
-        ("txn/", "GET") => ("key keyspace at after wait", |call| read::get(call).boxed()),
-        ("txn/", "PUT") => ("key keyspace", |call| write::put(call).boxed()),
+        ("txn/", "GET") => ("key keyspace at after wait with_ttl", |call| {
+            read::get(call).boxed()
+        }),
+        ("txn/", "PUT") => ("key keyspace ttl", |call| write::put(call).boxed()),
         ("txn/", "DELETE") => ("key keyspace", |call| write::delete(call).boxed()),
         ("txn", "GET") => (
             "keyspace prefix start end limit reverse keys_only at after wait",

@@ -1,5 +1,7 @@
 //! The parameters of a scan, and its pages.
 
+use std::num::NonZero;
+
 use bytes::Bytes;
 use serde::Serialize;
 use strata_client::Scan;
@@ -23,6 +25,8 @@ struct Row {
     value: Option<Data>,
     #[serde(skip_serializing_if = "Option::is_none")]
     version: Option<Text<Version>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ttl: Option<NonZero<u64>>,
 }
 
 /// A response that is being filled.
@@ -63,7 +67,7 @@ impl Page {
         &mut self,
         key: Bytes,
         value: Bytes,
-        version: Option<Version>,
+        stored: Option<(Version, u64)>,
     ) -> Result<bool> {
         self.is_full = self.items_left == 0 || self.output.len() >= PAGE_BYTES;
         if self.is_full {
@@ -76,7 +80,8 @@ impl Page {
         self.output.push_json(&Row {
             key: Data(key),
             value: (!self.scan.keys_only).then_some(Data(value)),
-            version: version.map(Text),
+            version: stored.map(|(version, _)| Text(version)),
+            ttl: stored.and_then(|(_, ttl)| NonZero::new(ttl)),
         })?;
         Ok(true)
     }

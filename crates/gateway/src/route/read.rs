@@ -1,5 +1,6 @@
 //! Reads of transactional keys.
 
+use std::num::NonZero;
 use std::time::Duration;
 
 use axum::response::IntoResponse;
@@ -13,7 +14,7 @@ use strata_client::{Scan, TxnError};
 use super::page::Page;
 use super::time::Reading;
 use super::wait::Wait;
-use super::{Call, JSON, Visit, absent, only, parse_etag, with_etag};
+use super::{Call, JSON, TTL, Visit, absent, only, parse_etag, with_etag};
 use crate::Response;
 use crate::document::Document;
 use crate::json::{Data, Text};
@@ -58,25 +59,34 @@ struct Found {
     snapshot: Version,
 }
 
-/// Reads the call's key, and returns what `render` makes of its value and version, with the version of
-/// the snapshot. The value does not count against the budget, so it is rendered before any further wait.
+/// Reads the call's key, and returns what `render` makes of its value, version and TTL, with the version
+/// of the snapshot. The value does not count against the budget, so it is rendered before any further wait.
 pub(crate) async fn value<T>(
     call: &Call<'_>,
-    render: impl FnOnce(Bytes, Version) -> Result<T>,
+    render: impl FnOnce(Bytes, Version, u64) -> Result<T>,
 ) -> Result<(Result<T>, Version)> {
     let mut reading = Reading::begin(call, &only(&call.key), None, None).await?;
     let keys = std::slice::from_ref(&call.key);
     let items = reading.snapshot.items(keys, usize::MAX);
     let found = call.gateway.gets.run(items).await??.pop().flatten();
-    let rendered = (found.ok_or_else(absent))
-        .and_then(|item| render(item.value, reading.history.version(item.committed)));
+    let rendered = found.ok_or_else(absent).and_then(|item| {
+        let ttl = reading.snapshot.ttl(&item);
+        render(item.value, reading.history.version(item.committed), ttl)
+    });
     Ok((rendered, reading.confirm().await?))
 }
 
 async fn get_now(call: &Call<'_>) -> Result<Found> {
-    let render = |value: Bytes, version| match is_cached(call, version) {
-        true => Ok((StatusCode::NOT_MODIFIED.into_response(), version)),
-        false => Ok((call.value(&value)?, version)),
+    let with_ttl = call.query.flag("with_ttl")?;
+    let render = |value: Bytes, version, ttl| {
+        let mut response = match is_cached(call, version) {
+            true => StatusCode::NOT_MODIFIED.into_response(),
+            false => call.value(&value)?,
+        };
+        if with_ttl || ttl > 0 {
+            response.headers_mut().insert(TTL, u64::into(ttl));
+        }
+        Ok((response, version))
     };
     let (response, snapshot) = value(call, render).await?;
     let (response, tag) = match response {
@@ -138,7 +148,8 @@ pub(crate) async fn scan_each(call: &Call<'_>, scan: Scan, visit: Visit<'_>) -> 
         'pages: while let Some(items) = call.gateway.scans.run(source.next_items()).await?? {
             for item in items {
                 let version = reading.history.version(item.committed);
-                if !visit(item.key, item.value, Some(version))? {
+                let ttl = reading.snapshot.ttl(&item);
+                if !visit(item.key, item.value, Some((version, ttl)))? {
                     break 'pages;
                 }
             }
@@ -165,6 +176,8 @@ struct Row {
     key: Data,
     value: Option<Data>,
     version: Option<Text<Version>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ttl: Option<NonZero<u64>>,
 }
 
 pub(super) async fn list(call: &Call<'_>, keys: Vec<Bytes>) -> Result<Response> {
@@ -187,6 +200,7 @@ pub(super) async fn list(call: &Call<'_>, keys: Vec<Bytes>) -> Result<Response> 
             version: item
                 .as_ref()
                 .map(|item| Text(reading.history.version(item.committed))),
+            ttl: (item.as_ref()).and_then(|item| NonZero::new(reading.snapshot.ttl(item))),
             value: item.map(|item| Data(item.value)),
         });
         // The document replaces the items, and both together might never fit.

@@ -44,6 +44,8 @@ pub(super) enum Event {
     },
     Delete {
         key: Data,
+        #[serde(skip_serializing_if = "std::ops::Not::not")]
+        expired: bool,
         version: Text<Version>,
     },
     Erased {
@@ -256,10 +258,11 @@ impl Batches {
                         version: version(client, ts).await?,
                     },
                 ),
-                WatchEvent::Delete { ts, key } => (
+                WatchEvent::Delete { ts, key, expired } => (
                     ts.version(),
                     Event::Delete {
                         key: Data(key),
+                        expired,
                         version: version(client, ts).await?,
                     },
                 ),

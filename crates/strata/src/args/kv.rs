@@ -106,7 +106,7 @@ pub enum KvCommand {
         /// Integer to add, which may be negative.
         #[arg(allow_negative_numbers = true)]
         amount: i64,
-        /// Time to live if the key is created, in seconds or with a unit; 0 means no expiry.
+        /// Time to live for a key that has none, in seconds or with a unit; 0 means no expiry.
         #[arg(long, default_value_t = 0, value_parser = units::seconds(0..=u64::MAX))]
         ttl: u64,
     },

@@ -16,7 +16,7 @@ mod range;
 mod region;
 mod time;
 mod txn;
-mod units;
+pub mod units;
 mod usage;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};

@@ -3,7 +3,7 @@
 use super::access::keyspace_name;
 use super::time::{self, At, Moment};
 use super::{
-    DeleteArgs, DeleteRangeArgs, ExportArgs, GetArgs, ImportArgs, ListArgs, Prefix, ScanArgs,
+    DeleteArgs, DeleteRangeArgs, ExportArgs, GetArgs, ImportArgs, ListArgs, Prefix, ScanArgs, units,
 };
 use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 use std::path::PathBuf;
@@ -19,8 +19,11 @@ use strata_server::config::Setting;
 
 Without a command, operations are read from stdin, one per line, and run as one transaction:
   get KEY                       prints KEY, then a tab and the value if the key exists
-  put KEY VALUE
+  put KEY VALUE [ttl=TTL]
   delete KEY
+  touch KEY ttl=TTL             gives KEY a new TTL; fails like a check if it does not exist
+  add KEY AMOUNT [min=N] [max=N] [ttl=TTL]
+                                prints KEY, a tab and the sum; fails like a check beyond a bound
   scan [START [END [LIMIT]]]    prints each key, a tab and its value
   check KEY VALUE               writes nothing and exits with code 1, unless KEY has this value
   check-absent KEY              the same, unless KEY does not exist
@@ -66,7 +69,7 @@ pub struct WatchArgs {
     #[arg(long, default_value = "100ms", value_parser = interval)]
     pub interval: Duration,
     /// Memory for sorting, which must hold the changes of one transaction.
-    #[arg(long, default_value = "128MiB", value_name = "SIZE", value_parser = super::units::bytes(1024..=1 << 40))]
+    #[arg(long, default_value = "128MiB", value_name = "SIZE", value_parser = units::bytes(1024..=1 << 40))]
     pub buffer_size: u64,
     /// Instead of printing changes, run this command at the start and after changes.
     #[arg(last = true)]
@@ -132,7 +135,8 @@ pub enum TxnCommand {
         after_help = "Examples:
   strata txn put greeting hello
   date | strata txn put today -
-  strata txn put picture --file picture.png"
+  strata txn put picture --file picture.png
+  strata txn put login/7f3a ann --ttl 1h"
     )]
     Put {
         /// Key, as text (or hexadecimal with --hex).
@@ -143,6 +147,47 @@ pub enum TxnCommand {
         /// Read the value verbatim from a file.
         #[arg(long)]
         file: Option<PathBuf>,
+        /// Time to live, in seconds or with a unit; 0 means no expiry.
+        #[arg(long, default_value_t = 0, value_parser = units::seconds(0..=u64::MAX))]
+        ttl: u64,
+    },
+    /// Print the seconds until a key expires; exit with code 1 if it does not exist.
+    #[command(after_help = "Examples:
+  strata txn ttl login/7f3a
+  strata txn ttl login/7f3a --format json      a ttl of 0 means no expiry")]
+    Ttl {
+        /// Key, as text (or hexadecimal with --hex).
+        key: String,
+    },
+    /// Give a key a new time to live, and keep its value; exit with code 1 if it does not exist.
+    #[command(after_help = "Examples:\n  strata txn touch login/7f3a --ttl 1h")]
+    Touch {
+        /// Key, as text (or hexadecimal with --hex).
+        key: String,
+        /// Time to live, in seconds or with a unit.
+        #[arg(long, value_parser = units::seconds(1..=u64::MAX))]
+        ttl: u64,
+    },
+    /// Add to a decimal counter, and print the sum; a key that does not exist counts as 0.
+    #[command(after_help = "Examples:
+  strata txn add visits 1
+  strata txn add stock -5 --min 0           exits with code 1 if fewer than five are left
+  strata txn add rate/alice 1 --ttl 1m      starts again a minute after the first add")]
+    Add {
+        /// Key, as text (or hexadecimal with --hex).
+        key: String,
+        /// Integer to add, which may be negative.
+        #[arg(allow_negative_numbers = true)]
+        amount: i64,
+        /// Write nothing if the sum would be lower.
+        #[arg(long, allow_negative_numbers = true)]
+        min: Option<i64>,
+        /// Write nothing if the sum would be higher.
+        #[arg(long, allow_negative_numbers = true)]
+        max: Option<i64>,
+        /// Time to live for a key that has none, in seconds or with a unit; 0 means no expiry.
+        #[arg(long, default_value_t = 0, value_parser = units::seconds(0..=u64::MAX))]
+        ttl: u64,
     },
     /// Delete a key, or all keys with a prefix.
     #[command(after_help = "Examples:
@@ -202,7 +247,7 @@ gc.life-time, unless delete-range erases it. Each page of a prefix scans all of 
   strata txn watch --since -5m --until -1m
 
 Each line has `ts`, `version` and one of these values of `type`:
-  put, delete   a transaction changed `key`; a put has `value`
+  put, delete   a transaction changed `key`; a put has `value`, and a delete `expired` if its TTL was the cause
   erased        delete-range may have removed keys from `start` to `end`: read them again
   resolved      everything up to `ts` is printed: pass `version` to --since to resume
 A terminal gets `resolved` lines only at the end of a snapshot, or with --format json.
@@ -226,11 +271,10 @@ are committed instead. Without --api or --keyspace, all keys are searched, which
   strata txn import rows.json
   strata txn import customers.csv --columns id,name
 
-Each batch of rows is one transaction; the import as a whole is not. A row with a TTL is invalid.
+Each batch of rows is one transaction; the import as a whole is not.
 See `strata kv import --help` for the formats and for --resume.")]
     Import(ImportArgs),
     /// Export key-value pairs from one snapshot to a JSON, TSV or CSV file.
-    #[command(mut_arg("without_ttl", |flag| flag.hide(true)))]
     #[command(after_help = "Examples:
   strata txn export rows.json
   strata txn export --prefix user/ --rows tsv

@@ -3,7 +3,7 @@
 //! A page is consistent within each region, but the export as a whole is not. The output file appears
 //! only when it is complete (`output_file`).
 //!
-//! `strata txn export` reads all pages from one snapshot, and has no TTLs.
+//! `strata txn export` reads all pages from one snapshot.
 
 use super::range;
 use super::rows::{self, Row};
@@ -19,7 +19,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use strata_backup::Space::{RawV2, TxnV1, TxnV2};
-use strata_client::txn::Snapshot;
+use strata_client::txn::{Snapshot, TxnResult};
 use strata_client::{RawClient, Scan};
 
 /// Row limit for the first page, when the row size is not known yet.
@@ -95,7 +95,14 @@ async fn write_rows(
         let permanent =
             |pairs: Vec<_>| Vec::from_iter(pairs.into_iter().map(|(key, value)| (key, value, 0)));
         let page = match &snapshot {
-            Some(snapshot) => permanent(connection.explain(snapshot.scan(scan).await).await?),
+            Some(snapshot) if args.without_ttl => {
+                permanent(connection.explain(snapshot.scan(scan).await).await?)
+            }
+            Some(snapshot) => {
+                connection
+                    .explain(scan_with_ttls(snapshot, scan).await)
+                    .await?
+            }
             None if args.without_ttl => permanent(connection.raw.scan(scan).await?),
             None => connection.raw.scan_with_ttls(scan).await?,
         };
@@ -151,6 +158,17 @@ async fn write_rows(
         output::note(&format!("{} exported", output::count(count, "row")));
     }
     Ok(())
+}
+
+async fn scan_with_ttls(snapshot: &Snapshot, scan: Scan) -> TxnResult<Vec<(Bytes, Bytes, u64)>> {
+    let (mut pages, mut rows) = (snapshot.pages(scan)?, Vec::new());
+    while let Some(items) = pages.next_items().await? {
+        for item in items {
+            let ttl = snapshot.ttl(&item);
+            rows.push((item.key, item.value, ttl));
+        }
+    }
+    Ok(rows)
 }
 
 async fn warn_of_other_data(global: &Global, client: &RawClient) {

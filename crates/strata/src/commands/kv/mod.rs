@@ -116,6 +116,17 @@ async fn clerk(global: &Global, space: Space<'_>) -> Result<Clerk, Failure> {
 async fn ttl(global: &Global, space: Space<'_>, key: &[u8]) -> Outcome {
     let connection = space.connect(global).await?;
     let ttl = connection.raw.ttl(key).await?;
+    print_ttl(global, &connection, key, ttl).await
+}
+
+/// Prints the seconds that a key has left, where 0 means no expiry, and `None` that it does not exist.
+pub async fn print_ttl(
+    global: &Global,
+    connection: &space::Connection<'_>,
+    key: &[u8],
+    ttl: Option<u64>,
+) -> Outcome {
+    let space = connection.space;
     let json = json!({ "key": text::to_json(key, space.hex), "found": ttl.is_some(), "ttl": ttl });
     match ttl {
         Some(0) => output::print(global.format, &json, || "no expiry".into()),

@@ -86,6 +86,7 @@ impl Report {
         let items = page.items.iter().map(|commit| {
             let mut item = entry(commit.ts, commit.deletions);
             item["puts"] = commit.puts.into();
+            item["expired"] = commit.expired.into();
             item["key"] = text::to_json(&commit.key, hex);
             item["value"] = json!(commit.value.as_ref().map(|value| text::to_json(value, hex)));
             item
@@ -141,7 +142,10 @@ impl Report {
             date(commit.ts.physical),
             commit.ts.version().to_string(),
             commit.puts.to_string(),
-            commit.deletions.to_string(),
+            match commit.expired {
+                0 => commit.deletions.to_string(),
+                expired => format!("{} ({expired} expired)", commit.deletions),
+            },
             self.shown(detail),
         ]
     }

@@ -15,7 +15,8 @@ use bytes::Bytes;
 use script::Operation;
 use serde_json::json;
 use std::io::{IsTerminal, Read};
-use strata_client::txn::TxnResult;
+use std::time::Duration;
+use strata_client::txn::{Add, TxnResult};
 use strata_client::{Scan, Transaction, TxnError};
 
 /// Maximum size of a script. The limit exists because a transaction is buffered in memory.
@@ -23,10 +24,11 @@ const SCRIPT_BYTES_MAX: u64 = 256 << 20;
 /// Maximum number of keys that `delete --prefix` deletes, for the same reason.
 const DELETED_KEYS_MAX: usize = 100_000;
 
-/// One result of a get or scan in a script.
+/// One result of a get, scan or add in a script.
 enum Row {
     Get(Bytes, Option<Bytes>),
     Scanned(Bytes, Bytes),
+    Sum(Bytes, i64),
 }
 
 /// Runs one transaction.
@@ -60,12 +62,32 @@ pub async fn run(global: &Global, args: TxnArgs) -> Outcome {
         key if key.is_empty() => Err(Failure::CommandLine("the key is empty".into())),
         key => Ok(key),
     };
+    let is_script = command.is_none();
     let operations = match command {
         None => read_script(hex)?,
-        Some(TxnCommand::Put { key, value, file }) => {
+        Some(TxnCommand::Put {
+            key,
+            value,
+            file,
+            ttl,
+        }) => {
             let key = parse_key(&key)?;
             let value = kv::read_value(global, value.as_deref(), file.as_deref(), hex)?;
-            vec![Operation::Put(key, value)]
+            vec![Operation::Put(key, value, lasting(ttl))]
+        }
+        Some(TxnCommand::Ttl { key }) => return ttl(global, space, parse_key(&key)?).await,
+        Some(TxnCommand::Touch { key, ttl }) => {
+            vec![Operation::Touch(parse_key(&key)?, Duration::from_secs(ttl))]
+        }
+        Some(TxnCommand::Add {
+            key,
+            amount: by,
+            min,
+            max,
+            ttl,
+        }) => {
+            let ttl = lasting(ttl);
+            vec![Operation::Add(parse_key(&key)?, Add { by, min, max, ttl })]
         }
         Some(TxnCommand::Delete(args)) => {
             if let Some(range) = args.prefix.range(global, args.key.as_deref(), hex)? {
@@ -109,7 +131,11 @@ pub async fn run(global: &Global, args: TxnArgs) -> Outcome {
     if let Some((key, value)) = failed {
         return report_failed_check(global, &key, value.as_ref(), hex);
     }
-    for row in connection.explain(rows).await? {
+    let rows = connection.explain(rows).await?;
+    if let ([Row::Sum(_, sum)], false) = (&rows[..], is_script) {
+        return output::print(global.format, &json!({ "sum": sum }), || sum.to_string());
+    }
+    for row in rows {
         print_row(global, &row, hex)?;
     }
     kv::done(global)?;
@@ -117,6 +143,25 @@ pub async fn run(global: &Global, args: TxnArgs) -> Outcome {
         connection.hint_for_key(key).await;
     }
     Ok(())
+}
+
+/// Converts a TTL in seconds, in which 0 means no expiry.
+fn lasting(seconds: u64) -> Option<Duration> {
+    (seconds > 0).then(|| Duration::from_secs(seconds))
+}
+
+async fn ttl(global: &Global, space: Space<'_>, key: Bytes) -> Outcome {
+    let connection = space.connect(global).await?;
+    let snapshot = connection.snapshot().await?;
+    let items = snapshot.items(std::slice::from_ref(&key), usize::MAX).await;
+    let item = connection.explain(items).await?.pop().flatten();
+    kv::print_ttl(
+        global,
+        &connection,
+        &key,
+        item.map(|item| snapshot.ttl(&item)),
+    )
+    .await
 }
 
 /// Returns the range of a command that takes a key or a prefix, and otherwise selects all keys.
@@ -205,7 +250,7 @@ fn read_script(hex: bool) -> Result<Vec<Operation>, Failure> {
         .map_err(|reason| Failure::error(format!("{reason}; nothing was written")))
 }
 
-/// Runs a script. A check that fails sets `failed` to its key and the value that it has found, and
+/// Runs a script. A condition that fails sets `failed` to its key and the value that it has found, and
 /// returns an error, so that nothing is committed.
 async fn execute(
     txn: &mut Transaction,
@@ -213,18 +258,33 @@ async fn execute(
     failed: &mut Option<(Bytes, Option<Bytes>)>,
 ) -> TxnResult<Vec<Row>> {
     let mut rows = Vec::new();
+    let mut fail = |key: &Bytes, found| {
+        *failed = Some((key.clone(), found));
+        Err(TxnError::InvalidArgument("a condition has failed".into()))
+    };
     for operation in operations {
         match operation {
             Operation::Get(key) => rows.push(Row::Get(key.clone(), txn.get(key).await?)),
-            Operation::Put(key, value) => txn.put(key, value.clone()).await?,
+            Operation::Put(key, value, None) => txn.put(key, value.clone()).await?,
+            Operation::Put(key, value, Some(ttl)) => {
+                txn.put_with_ttl(key, value.clone(), *ttl).await?
+            }
             Operation::Delete(key) => txn.delete(key).await?,
+            Operation::Touch(key, ttl) => {
+                if !txn.touch(key, *ttl).await? {
+                    return fail(key, None);
+                }
+            }
+            Operation::Add(key, add) => match txn.add(key, *add).await {
+                Err(TxnError::OutOfBounds { .. }) => return fail(key, txn.get(key).await?),
+                sum => rows.push(Row::Sum(key.clone(), sum?)),
+            },
             Operation::Check(key, expected) => {
                 // Lock the key. After a plain read, another transaction could change it before this
                 // one commits, and the check would no longer hold.
                 let found = txn.get_for_update(key).await?;
                 if found != *expected {
-                    *failed = Some((key.clone(), found));
-                    return Err(TxnError::InvalidArgument("a check has failed".into()));
+                    return fail(key, found);
                 }
             }
             Operation::Scan(scan) => {
@@ -255,6 +315,12 @@ fn report_failed_check(global: &Global, key: &[u8], value: Option<&Bytes>, hex: 
 fn print_row(global: &Global, row: &Row, hex: bool) -> Outcome {
     match row {
         Row::Scanned(key, value) => kv::print_pair(global, key, Some(value), hex),
+        Row::Sum(key, sum) => {
+            let json = json!({ "key": text::to_json(key, hex), "sum": sum });
+            output::print(global.format, &json, || {
+                format!("{}\t{sum}", text::show(key, hex))
+            })
+        }
         Row::Get(key, value) => {
             let json = kv::value_json(key, value.as_ref(), hex);
             output::print(global.format, &json, || {

@@ -1,9 +1,12 @@
 //! Parses the operations that `strata txn` reads from stdin, one per line.
 
+use crate::args::units;
 use crate::commands::kv::rows::from_hex;
 use crate::text;
 use bytes::Bytes;
+use std::time::Duration;
 use strata_client::Scan;
+use strata_client::txn::Add;
 use strata_keys::text::unescape;
 
 /// An error message quotes at most this many bytes of a word.
@@ -13,7 +16,10 @@ const QUOTED_BYTES_MAX: usize = 32;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Operation {
     Get(Bytes),
-    Put(Bytes, Bytes),
+    /// A put, with its TTL if it has one.
+    Put(Bytes, Bytes, Option<Duration>),
+    Touch(Bytes, Duration),
+    Add(Bytes, Add),
     Delete(Bytes),
     Scan(Scan),
     /// A condition for the transaction to commit: the key must have this value or, for `None`, must
@@ -60,8 +66,26 @@ fn operation(words: &[Vec<u8>], hex: bool) -> Result<Operation, String> {
     match Vec::from_iter(words.iter().map(Vec::as_slice))[..] {
         [b"get", word] => Ok(Operation::Get(key(word)?)),
         [b"get", ..] => usage("get KEY"),
-        [b"put", word, value] => Ok(Operation::Put(key(word)?, bytes("the value", value)?)),
-        [b"put", ..] => usage("put KEY VALUE"),
+        [b"put", word, value, ref rest @ ..] if let Some([ttl]) = options(rest, ["ttl"]) => Ok(
+            Operation::Put(key(word)?, bytes("the value", value)?, lasting(ttl)?),
+        ),
+        [b"put", ..] => usage("put KEY VALUE` or `put KEY VALUE ttl=TTL"),
+        [b"touch", word, ttl] if let Some([ttl]) = options(&[ttl], ["ttl"]) => Ok(
+            Operation::Touch(key(word)?, lasting(ttl)?.ok_or("the TTL is 0")?),
+        ),
+        [b"touch", ..] => usage("touch KEY ttl=TTL"),
+        [b"add", word, by, ref rest @ ..]
+            if let Some([min, max, ttl]) = options(rest, ["min", "max", "ttl"]) =>
+        {
+            let add = Add {
+                by: integer("AMOUNT", by)?,
+                min: min.map(|min| integer("min", min)).transpose()?,
+                max: max.map(|max| integer("max", max)).transpose()?,
+                ttl: lasting(ttl)?,
+            };
+            Ok(Operation::Add(key(word)?, add))
+        }
+        [b"add", ..] => usage("add KEY AMOUNT [min=N] [max=N] [ttl=TTL]"),
         [b"delete", word] => Ok(Operation::Delete(key(word)?)),
         [b"delete", ..] => usage("delete KEY"),
         [b"check", word, value] => Ok(Operation::Check(
@@ -87,11 +111,41 @@ fn operation(words: &[Vec<u8>], hex: bool) -> Result<Operation, String> {
         ref other => {
             let name = other.first().copied().unwrap_or_default();
             Err(format!(
-                "unknown operation \"{}\": expected get, put, delete, scan, check or check-absent",
+                "unknown operation \"{}\": expected get, put, delete, touch, add, scan, check or check-absent",
                 text::escape(&name[..name.len().min(QUOTED_BYTES_MAX)])
             ))
         }
     }
+}
+
+/// Finds the value of each name among words of the form `NAME=VALUE`. Returns `None` if a word has
+/// another form or name, or repeats a name.
+fn options<'a, const N: usize>(
+    words: &[&'a [u8]],
+    names: [&str; N],
+) -> Option<[Option<&'a [u8]>; N]> {
+    let mut values = [None; N];
+    for word in words {
+        let value = |name: &str| word.strip_prefix(name.as_bytes())?.strip_prefix(b"=");
+        let index = names.iter().position(|name| value(name).is_some())?;
+        if values[index].is_some() {
+            return None;
+        }
+        values[index] = value(names[index]);
+    }
+    Some(values)
+}
+
+fn lasting(ttl: Option<&[u8]>) -> Result<Option<Duration>, String> {
+    let seconds = units::seconds(0..=u64::MAX)(&String::from_utf8_lossy(ttl.unwrap_or(b"0")));
+    Ok(super::lasting(
+        seconds.map_err(|reason| format!("ttl: {reason}"))?,
+    ))
+}
+
+fn integer(name: &str, word: &[u8]) -> Result<i64, String> {
+    let number = String::from_utf8_lossy(word).parse();
+    number.map_err(|_| format!("{name} is not a 64-bit integer"))
 }
 
 fn limit(word: &[u8]) -> Result<usize, String> {
@@ -159,15 +213,31 @@ mod tests {
             ..Scan::default()
         };
         let expected = [
-            Operation::Put("a b".into(), "".into()),
+            Operation::Put("a b".into(), "".into(), None),
             Operation::Get("\"#".into()),
             Operation::Delete("k".into()),
             Operation::Scan(scan),
             Operation::Scan(Scan::default()),
         ];
         assert_eq!(parse(script, false).unwrap(), expected);
-        let put = Operation::Put("k".into(), Bytes::from_static(b"\0\xff"));
+        let put = Operation::Put("k".into(), Bytes::from_static(b"\0\xff"), None);
         assert_eq!(parse(b"put 6b 00ff", true).unwrap(), [put]);
+    }
+
+    #[test]
+    fn options_follow_the_value_in_any_order() {
+        let script = b"put k ttl=1 ttl=1m\ntouch k ttl=90\nadd k -2 ttl=0 max=9 min=-1";
+        let add = Add {
+            min: Some(-1),
+            max: Some(9),
+            ..Add::by(-2)
+        };
+        let expected = [
+            Operation::Put("k".into(), "ttl=1".into(), Some(Duration::from_secs(60))),
+            Operation::Touch("k".into(), Duration::from_secs(90)),
+            Operation::Add("k".into(), add),
+        ];
+        assert_eq!(parse(script, false).unwrap(), expected);
     }
 
     #[test]
@@ -190,7 +260,7 @@ mod tests {
             let expected = [("k", meant), (meant, "v")];
             assert_eq!(
                 found.unwrap(),
-                expected.map(|(key, value)| Operation::Put(key.into(), value.into()))
+                expected.map(|(key, value)| Operation::Put(key.into(), value.into(), None))
             );
         }
     }
@@ -202,6 +272,12 @@ mod tests {
             ("put k", false, "expected `put KEY VALUE`"),
             ("put k two words", false, "quote words"),
             ("put 'tis dogs'", false, "expected `put KEY VALUE`"),
+            ("put k v ttl=1 ttl=2", false, "`put KEY VALUE ttl=TTL`"),
+            ("put k v ttl=soon", false, "ttl: expected a duration"),
+            ("touch k 60", false, "`touch KEY ttl=TTL`"),
+            ("touch k ttl=0", false, "the TTL is 0"),
+            ("add k one", false, "AMOUNT is not"),
+            ("add k 1 least=0", false, "`add KEY AMOUNT [min=N]"),
             ("check k", false, "`check KEY VALUE` or `check-absent KEY`"),
             ("check-absent k v", false, "`check-absent KEY`"),
             ("get \"\"", false, "the key is empty"),

@@ -44,6 +44,7 @@ use nix::sys::signal::Signal;
 use records::Records;
 use serde_json::json;
 use std::collections::BTreeSet;
+use std::time::Duration;
 use strata_client::{Error, Transaction, TxnError};
 use table::Table;
 
@@ -224,16 +225,10 @@ struct Import<'a> {
 
 impl Import<'_> {
     async fn all(&mut self, input: &mut Input, records: &mut Records) -> Outcome {
-        let Space { hex, is_txn, .. } = self.connection.space;
+        let hex = self.connection.space.hex;
         // The input position just after the last row that was added to the batch.
         let mut before = input.position();
         while let Some((line, row)) = records.next(input, hex)? {
-            let row = row.and_then(|row| {
-                if is_txn && row.ttl_seconds > 0 {
-                    return Err("it has a TTL, but transactional keys do not expire".into());
-                }
-                Ok(row)
-            });
             let row = match row {
                 Ok(row) => row,
                 Err(reason) => {
@@ -269,7 +264,11 @@ impl Import<'_> {
         if self.connection.space.is_txn {
             let put_all = async |txn: &mut Transaction| {
                 for (_, row) in rows {
-                    txn.put(&row.key, row.value.clone()).await?;
+                    let (key, value) = (&row.key, row.value.clone());
+                    match Duration::from_secs(row.ttl_seconds) {
+                        Duration::ZERO => txn.put(key, value).await?,
+                        ttl => txn.put_with_ttl(key, value, ttl).await?,
+                    }
                 }
                 Ok(())
             };

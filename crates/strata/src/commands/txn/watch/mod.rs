@@ -6,7 +6,7 @@ use std::io::IsTerminal;
 
 use bytes::Bytes;
 use futures::TryStreamExt;
-use serde_json::json;
+use serde_json::{Value, json};
 use strata_client::internal::moment::LOCAL_CLOCK;
 use strata_client::txn::{Version, WatchEvent, WatchOptions};
 use strata_client::{Timestamp, TxnClient, TxnError};
@@ -55,7 +55,7 @@ pub async fn run(global: &Global, space: Space<'_>, args: &WatchArgs) -> Outcome
             "the version is from another cluster, or from a history that was reverted: start again with --snapshot",
         ));
     }
-    let mut printer = Printer {
+    let printer = Printer {
         client,
         hex: space.hex,
     };
@@ -65,10 +65,10 @@ pub async fn run(global: &Global, space: Space<'_>, args: &WatchArgs) -> Outcome
         while let Some(items) = connection.explain(pages.next_items().await).await? {
             for item in items {
                 let fields = vec![("key", item.key), ("value", item.value)];
-                printer.print("put", item.committed, fields).await?;
+                print(&printer.line("put", item.committed, fields).await?)?;
             }
         }
-        printer.print("resolved", now, Vec::new()).await?;
+        print(&printer.line("resolved", now, Vec::new()).await?)?;
     }
     // Only a script resumes from `resolved` lines. On a terminal, they would push the changes away.
     let shows_resolved = global.format == Format::Json || !std::io::stdout().is_terminal();
@@ -88,9 +88,10 @@ pub async fn run(global: &Global, space: Space<'_>, args: &WatchArgs) -> Outcome
         .map_err(|error| explain(error, had_grant))?
     {
         had_grant = space.keyspace.is_some();
+        let expired = matches!(event, WatchEvent::Delete { expired: true, .. });
         let (kind, ts, fields) = match event {
             WatchEvent::Put { ts, key, value } => ("put", ts, vec![("key", key), ("value", value)]),
-            WatchEvent::Delete { ts, key } => ("delete", ts, vec![("key", key)]),
+            WatchEvent::Delete { ts, key, .. } => ("delete", ts, vec![("key", key)]),
             WatchEvent::Erased { ts, start, end } => {
                 ("erased", ts, vec![("start", start), ("end", end)])
             }
@@ -101,7 +102,11 @@ pub async fn run(global: &Global, space: Space<'_>, args: &WatchArgs) -> Outcome
             }
             _ => continue,
         };
-        printer.print(kind, ts, fields).await?;
+        let mut line = printer.line(kind, ts, fields).await?;
+        if expired {
+            line["expired"] = true.into();
+        }
+        print(&line)?;
     }
     Ok(())
 }
@@ -127,19 +132,28 @@ fn key_and_command(args: &WatchArgs) -> Result<(Option<&str>, &[String]), Failur
     }
 }
 
+fn print(line: &Value) -> Outcome {
+    output::write_out(format!("{line}\n").as_bytes())
+}
+
 struct Printer<'a> {
     client: &'a TxnClient,
     hex: bool,
 }
 
 impl Printer<'_> {
-    async fn print(&mut self, kind: &str, ts: Timestamp, fields: Vec<(&str, Bytes)>) -> Outcome {
+    async fn line(
+        &self,
+        kind: &str,
+        ts: Timestamp,
+        fields: Vec<(&str, Bytes)>,
+    ) -> Result<Value, Failure> {
         let version = self.version(ts).await?.to_string();
         let mut line = json!({ "type": kind, "ts": ts.version(), "version": version });
         for (name, bytes) in fields {
             line[name] = text::to_json(&bytes, self.hex);
         }
-        output::write_out(format!("{line}\n").as_bytes())
+        Ok(line)
     }
 
     /// Waits out outages, as the watch does. Each call retries for `--timeout`.
