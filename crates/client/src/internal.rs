@@ -35,6 +35,11 @@ pub mod past {
     pub use crate::txn::past::*;
 }
 
+/// Reverts one commit, or brings back deleted keys.
+pub mod revert {
+    pub use crate::txn::commits::revert::*;
+}
+
 /// Selects the keys of a history or an undo.
 pub mod selection {
     pub use crate::txn::selection::*;

@@ -41,8 +41,8 @@ async fn printed_commands_undo_the_largest_deletion_and_a_chosen_version() {
             printed.contains("the largest deletion, of 2 keys"),
             "{printed}"
         );
-        paste(&printed, 2).await;
-        assert_eq!(txn(&["scan $ p"]), "$'/a 2 $'/b 1 other 1");
+        paste(&printed, 4).await;
+        assert_eq!(txn(&["scan $ p"]), "$'/a 2 $'/b 1 $'/c 1 other 1");
 
         let page = json(cluster, &words(&format!("txn history {space} $'/a")), b"");
         let items = page["items"].as_array().unwrap();

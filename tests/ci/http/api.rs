@@ -61,6 +61,15 @@ async fn transactional_keys_expire_and_count_from_the_start() {
 }
 
 #[tokio::test]
+async fn mistakes_are_reverted_beside_later_writes() {
+    if !has_tools("HTTP API", &["python3"]) {
+        return;
+    }
+    let cluster = Cluster::start_with(one_node()).await;
+    cluster.start_http_tests(&["reverts"]).succeeded().await;
+}
+
+#[tokio::test]
 async fn key_browser_shows_keys_and_their_history() {
     if !has_tools("HTTP API", &["python3"]) {
         return;

@@ -17,7 +17,7 @@ pub(crate) mod backend;
 mod background;
 pub(crate) mod client;
 mod commit;
-mod commits;
+pub(crate) mod commits;
 mod conditional;
 mod continuity;
 mod error;

@@ -41,6 +41,12 @@ impl Selection {
         format!("strata undo{}{connection} --to {to}", self.flags())
     }
 
+    /// Like [`Self::undo_command`], for the command that reverts these keys of one commit.
+    #[must_use]
+    pub fn revert_command(&self, connection: &str, commit: impl Display) -> String {
+        format!("strata undo{}{connection} --commit {commit}", self.flags())
+    }
+
     /// Returns the flags of `strata` that select these keys, each with a leading space. A user pastes
     /// them into a shell, so a key is in hexadecimal unless all its bytes are harmless there. The name
     /// of an existing keyspace always is.

@@ -10,9 +10,12 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::{Mutex as Queue, OwnedMutexGuard};
 
-/// The keys that calls hold or wait for, each with the number of those calls. The callers limit it.
+/// The queue of a key, and the number of calls in it.
+type Line = (Arc<Queue<()>>, usize);
+
+/// The keys that calls hold or wait for. Each running call adds at most its own keys.
 #[derive(Default)]
-pub(super) struct Turns(Mutex<BTreeMap<Bytes, (Arc<Queue<()>>, usize)>>);
+pub(super) struct Turns(Mutex<BTreeMap<Bytes, Line>>);
 
 /// A place in a key's queue. Dropping it gives up the place, or ends the turn.
 pub(super) struct Turn<'a> {

@@ -88,11 +88,17 @@ fn list(history: &History, place: &Place, changes: impl Fn(usize, &Commit) -> Ht
                 li {
                     time { (commit.entry.date) }
                     div { (changes(index, commit)) }
-                    @if let (Some(before), Some(undo)) = (commit.entry.before, &commit.entry.undo) {
+                    @if let (Some(before), Some(revert), Some(undo)) = (commit.entry.before, &commit.entry.revert, &commit.entry.undo) {
                         a href=(place.link_at(&before.0.to_string(), false)) { "View before" }
                         details {
                             summary { "Undo" }
-                            "This command also undoes all later changes of "
+                            "This command reverts only these changes, and leaves keys that have changed since."
+                            pre.command { (revert.0) }
+                            @if commit.entry.deletions > commit.expired {
+                                "This one brings back these keys and those deleted later, and changes no key that exists."
+                                pre.command { (undo.0) " --only-deleted" }
+                            }
+                            "This one also undoes all later changes of "
                             @match place.path() {
                                 [] => "all keys. To spare the others, open a folder's history.",
                                 _ if !place.key.0.is_empty() => "this key.",

@@ -37,6 +37,8 @@ pub(crate) struct Entry {
     pub(crate) date: String,
     /// The version just before this commit, or `None` if that time can no longer be read.
     pub(crate) before: Option<Text<Version>>,
+    /// The command that reverts this commit alone.
+    pub(crate) revert: Option<Text<Undo>>,
     pub(crate) undo: Option<Text<Undo>>,
     pub(crate) deletions: u64,
 }
@@ -46,13 +48,18 @@ pub(crate) struct Entry {
 pub(crate) struct Undo {
     /// The keys, and the flag that leads to this cluster.
     target: Arc<(Selection, String)>,
-    before: Version,
+    /// The commit to revert alone, or else the version before it.
+    version: Version,
+    is_alone: bool,
 }
 
 impl fmt::Display for Undo {
     fn fmt(&self, output: &mut fmt::Formatter) -> fmt::Result {
         let (selection, connection) = &*self.target;
-        output.write_str(&selection.undo_command(connection, self.before))
+        output.write_str(&match self.is_alone {
+            true => selection.revert_command(connection, self.version),
+            false => selection.undo_command(connection, self.version),
+        })
     }
 }
 
@@ -121,16 +128,19 @@ pub(crate) async fn read(call: &Call<'_>, limit: usize) -> Result<History> {
     let target = Arc::new((selection, format!(" --endpoints={address}")));
     let entry = |ts: Timestamp, deletions| {
         let before = page.before(ts).map(|before| history.version(before));
+        let command = |version, is_alone| {
+            Text(Undo {
+                target: target.clone(),
+                version,
+                is_alone,
+            })
+        };
         Entry {
             version: Text(history.version(ts)),
             date: date(ts.physical),
             before: before.map(Text),
-            undo: before.map(|before| {
-                Text(Undo {
-                    target: target.clone(),
-                    before,
-                })
-            }),
+            revert: before.map(|_| command(history.version(ts), true)),
+            undo: before.map(|before| command(before, false)),
             deletions,
         }
     };

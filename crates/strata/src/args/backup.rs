@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::builder::NonEmptyStringValueParser;
-use clap::{Args, Subcommand};
+use clap::{ArgGroup, Args, Subcommand};
 use strata_server::config::{Setting, Size};
 
 use super::Api;
@@ -264,20 +264,38 @@ pub struct RestoreArgs {
 }
 
 #[derive(Debug, Args)]
+#[command(group = ArgGroup::new("what").required(true).args(["commit", "to"]))]
 #[command(after_help = "Examples:
+  strata undo --commit 466065263687499777 --keyspace shop      reverts one commit
+  strata undo --to -10m --only-deleted --prefix order/         brings back deleted keys
   strata undo --to -10m --keyspace shop --dry-run
-  strata undo --to -10m --keyspace shop
   strata undo --to 2026-05-04T12:30:00Z --prefix shop/ --yes
   strata undo --to -10m --api v1 --key limit
 
-Stop the application first. The command lists the keys that differ, asks, and writes their earlier
-values. Locks stay unchanged, and so do raw keys, which have no history. After an interruption,
-repeat the command. If a client has written the keys meanwhile, use the --to that it has printed.")]
+The command lists the keys that it would change, asks, and writes their earlier values. Locks stay
+unchanged, and so do raw keys, which have no history.
+
+--commit and --only-deleted are safe while the application runs. Like `strata txn`, they cover API v1
+or one keyspace. Otherwise, --to discards all later writes, so stop the application first. After an
+interruption, repeat the command. If a client has written the keys meanwhile, use the --to that it has printed.")]
 pub struct UndoArgs {
+    /// Revert only this commit, in one transaction: a version or timestamp from `strata txn history`.
+    /// Keys that have changed since are named, and stay as they are.
+    #[arg(long, value_name = "VERSION", value_parser = time::commit, conflicts_with = "allow_erased")]
+    pub commit: Option<Moment>,
+    /// If several transactions share the commit's version, revert this one, as `strata txn show` names it.
+    #[arg(long, value_name = "ID", conflicts_with = "to")]
+    pub transaction: Option<u64>,
+    /// Also revert the commit's keys that have changed since, which discards those changes.
+    #[arg(long, conflicts_with = "to")]
+    pub overwrite: bool,
     /// The time, within gc.life-time: -15m, a date on this machine's clock, with an offset
     /// (2026-05-04T12:30:00Z), a cluster timestamp, or a version from a watch.
     #[arg(long, value_name = "TIME", value_parser = time::moment, allow_hyphen_values = true)]
-    pub to: Moment,
+    pub to: Option<Moment>,
+    /// Bring back the keys that existed at that time and are gone now, and change no other key.
+    #[arg(long, conflicts_with_all = ["commit", "allow_erased"])]
+    pub only_deleted: bool,
     #[command(flatten)]
     pub scope: ScopeArgs,
     /// Select only this key.

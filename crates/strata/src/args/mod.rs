@@ -39,7 +39,7 @@ pub use node::{InitArgs, NodeArgs, member};
 pub use range::{DeleteArgs, DeleteRangeArgs, GetArgs, ListArgs, Listing, Prefix, ScanArgs};
 pub use region::RegionCommand;
 pub use time::Moment;
-pub use txn::{Api, HistoryArgs, TxnArgs, TxnCommand, WatchArgs};
+pub use txn::{Api, HistoryArgs, ShowArgs, TxnArgs, TxnCommand, WatchArgs};
 pub use usage::{QuotaCommand, UsageArgs};
 
 /// Addresses of the first three nodes of `strata up`.

@@ -2,6 +2,7 @@
 
 use clap::Args;
 pub use strata_client::internal::moment::Moment;
+use strata_client::txn::Time;
 use strata_gateway::parse_moment;
 
 const EXPECTED: &str = "expected a time such as -15m, 2026-05-04T12:30:00Z or 2026-05-04T14:30:00+02:00, or a cluster timestamp";
@@ -18,6 +19,14 @@ pub(super) fn moment(word: &str) -> Result<Moment, String> {
     parse_moment(word).ok_or_else(|| format!("{EXPECTED}, or a version from a watch"))
 }
 
+/// For arguments that name one commit, which an age or a date would miss.
+pub(super) fn commit(word: &str) -> Result<Moment, &'static str> {
+    let is_exact =
+        |moment: &Moment| matches!(moment, Moment::Version(_) | Moment::Time(Time::At(_)));
+    let moment = parse_moment(word).filter(is_exact);
+    moment.ok_or("expected a commit's version or timestamp, as `strata txn history` lists them")
+}
+
 /// For flags whose command cannot check the history of a version.
 pub(super) fn without_version(word: &str) -> Result<Moment, &'static str> {
     let moment = parse_moment(word).filter(|moment| !matches!(moment, Moment::Version(_)));
@@ -30,7 +39,6 @@ mod tests {
 
     use jiff::Timestamp;
     use jiff::tz::Offset;
-    use strata_backup::Time;
 
     use super::*;
 

@@ -89,6 +89,22 @@ pub struct HistoryArgs {
     /// Maximum number of entries.
     #[arg(long, default_value = "20", value_parser = clap::value_parser!(u16).range(1..))]
     pub limit: u16,
+    /// List only the commits that have changed at least this many of the prefix's keys.
+    #[arg(long, value_name = "COUNT", default_value = "1")]
+    pub min_keys: u64,
+}
+
+#[derive(Debug, Args)]
+pub struct ShowArgs {
+    /// The commit's version or timestamp, as `strata txn history` lists them.
+    #[arg(value_name = "VERSION", value_parser = time::commit)]
+    pub commit: Moment,
+    /// List only the keys with this prefix. The command scans all keys that it covers.
+    #[arg(long)]
+    pub prefix: Option<String>,
+    /// Maximum number of keys.
+    #[arg(long, default_value = "100", value_parser = clap::value_parser!(u32).range(1..))]
+    pub limit: u32,
 }
 
 fn interval(word: &str) -> Result<Duration, &'static str> {
@@ -234,12 +250,20 @@ After an error, part of the range may be deleted: repeat the command.")]
     #[command(after_help = "Examples:
   strata txn history greeting
   strata txn history --prefix user/
+  strata txn history --prefix price/ --min-keys 20
   strata txn history --prefix user/ --at -10m --limit 100
 
 A key's entries are its versions. A prefix's entries are commits, with their numbers of puts and
 deletions, and its largest deletion is named even if it is on a later page. History is kept for
 gc.life-time, unless delete-range erases it. Each page of a prefix scans all of its keys.")]
     History(HistoryArgs),
+    /// List the keys of one commit, with their values before it, after it, and now.
+    #[command(after_help = "Examples:
+  strata txn show 466065263687499777
+  strata txn show 466065263687499777 --prefix price/ --format json
+
+`strata undo --commit` reverts the commit.")]
+    Show(ShowArgs),
     /// Print committed changes as JSON lines, in timestamp order.
     #[command(after_help = "Examples:
   strata txn watch --prefix jobs/

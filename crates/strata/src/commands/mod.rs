@@ -56,7 +56,10 @@ pub fn run(mut cli: Cli) -> Outcome {
         Command::Usage(args) => block_on(access::usage::run(&global, args)),
         Command::Quota(command) => block_on(access::usage::quota(&global, command)),
         Command::Backup(command) => backup::run(&global, command),
-        Command::Undo(args) => backup::undo::run(&global, args),
+        Command::Undo(args) => match args.to {
+            Some(to) if !args.only_deleted => backup::undo::run(&global, args, to),
+            _ => block_on(txn::revert::run(&global, &args)),
+        },
         Command::Bench(command) => bench::run(&global, command)
             .inspect(|()| build_info::warn_if_unoptimized("the load generator")),
         Command::Check(args) => check::run(&global, args),

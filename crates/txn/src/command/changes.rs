@@ -397,7 +397,10 @@ impl<'a> Builder<'a> {
             }
             change.expires_at_ms = write.expires_at_ms;
             change.value = match self.request.skips_values {
-                true => (write.kind == WriteKind::Put).then(Bytes::new),
+                true => {
+                    change.start_ts = write.start_ts.0;
+                    (write.kind == WriteKind::Put).then(Bytes::new)
+                }
                 false => self.reader.with_api(*api).value_of(&change.key, write)?,
             };
         } else {

@@ -177,8 +177,8 @@ impl Source for Live {
                         space: space as i32,
                         key: pair.key,
                         value: Some(pair.value),
-                        commit_ts: 0,
                         expires_at_ms: pair.expires_at_ms,
+                        ..FeedChange::default()
                     });
                     sink.page(FeedPage {
                         cleared: Vec::new(),

@@ -5,6 +5,7 @@
 //! that page. A page of a prefix's history needs a scan of the whole prefix, during which the
 //! commits are counted, and only the newest are retained.
 
+pub(crate) mod revert;
 mod scan;
 
 use std::collections::BTreeMap;
@@ -20,8 +21,9 @@ use scan::VersionScan;
 /// A page of a key's history ends once the values of its versions have this total size.
 const PAGE_BYTES: usize = 1 << 20;
 /// The history of a prefix names the commit that deleted the most keys. To limit its memory, it
-/// compares only this many commits: the newest ones that deleted any key.
-const DELETING_COMMITS_MAX: usize = 100_000;
+/// compares only this many commits: the newest ones that deleted any key. A page that selects commits
+/// by their size likewise examines only this many.
+const COMPARED_COMMITS_MAX: usize = 100_000;
 
 /// What was committed to some keys at one timestamp. Concurrent transactions can share a timestamp,
 /// and then count as one commit.
@@ -150,8 +152,28 @@ impl TxnClient {
     /// # Errors
     /// Same as [`Self::versions`].
     pub async fn commits(&self, prefix: &[u8], at: Time, limit: usize) -> TxnResult<Commits> {
+        self.large_commits(prefix, at, limit, 1).await
+    }
+
+    /// Like [`Self::commits`], but omits the commits that have changed fewer than `keys_min` of these
+    /// keys. A page examines up to 100,000 commits, so it may be empty although another follows.
+    ///
+    /// # Errors
+    /// Same as [`Self::versions`].
+    pub async fn large_commits(
+        &self,
+        prefix: &[u8],
+        at: Time,
+        limit: usize,
+        keys_min: u64,
+    ) -> TxnResult<Commits> {
         let past = PastRead::begin(self, &Scan::prefix(prefix), at).await?;
         let (mut scan, limit) = (VersionScan::new(&past), limit.max(1));
+        let examined = if keys_min > 1 {
+            COMPARED_COMMITS_MAX
+        } else {
+            limit
+        };
         scan.request.skips_values = true;
         let (mut newest, mut deletions) = (BTreeMap::new(), BTreeMap::new());
         let until_ts = past.timestamp().version();
@@ -161,19 +183,30 @@ impl TxnClient {
                 commit
                     .or_insert_with(|| self.empty_commit(change))
                     .count(change);
-                retain_newest(&mut newest, limit.saturating_add(1));
+                retain_newest(&mut newest, examined.saturating_add(1));
                 // An expiry is no mistake, and no undo brings its keys back.
                 if change.value.is_none() && change.expires_at_ms == 0 {
                     *deletions.entry(change.commit_ts).or_insert(0) += 1;
-                    retain_newest(&mut deletions, DELETING_COMMITS_MAX);
+                    retain_newest(&mut deletions, COMPARED_COMMITS_MAX);
                 }
             }
         }
-        let most = deletions.into_iter().max_by_key(|(_, count)| *count);
-        let items = newest.into_values().rev().collect();
+        // Among equal deletions, the oldest counts, because a script may have deleted page by page.
+        let most = deletions.into_iter().rev().max_by_key(|(_, count)| *count);
+        let unexamined = (newest.len() > examined)
+            .then(|| newest.values().nth(1).map(|last| preceding(last.ts)));
+        let is_large = |commit: &Commit| commit.puts + commit.deletions >= keys_min;
+        let items = newest
+            .into_values()
+            .rev()
+            .take(examined)
+            .filter(is_large)
+            .collect();
+        let page = Commits::confirm(past, items, limit).await?;
         Ok(Commits {
             most_deletions: most.map(|(ts, count)| (Timestamp::from_version(ts), count)),
-            ..Commits::confirm(past, items, limit).await?
+            next: page.next.or(unexamined.flatten()),
+            ..page
         })
     }
 

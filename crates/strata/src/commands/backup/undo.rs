@@ -8,19 +8,19 @@ use strata_backup::{Overwritten, Selection, UndoOptions};
 
 use super::report::{self, StageBar};
 use super::{block_on, connect, on_thread, printed_version, random_id, selection};
-use crate::args::{Api, Global, ScopeArgs, UndoArgs};
+use crate::args::{Api, Global, Moment, ScopeArgs, UndoArgs};
 use crate::connect::{check_history, repeated_flags, transactions};
 use crate::exit::{Failure, Outcome};
 use crate::signals::{Hangup, Stop};
 use crate::{confirm, output};
 
-pub fn run(global: &Global, args: UndoArgs) -> Outcome {
+pub fn run(global: &Global, args: UndoArgs, to: Moment) -> Outcome {
     let bar = Arc::new(StageBar::default());
     let begun = OnceLock::new();
     let work = async {
         let mut stop = Stop::new(Hangup::Stops)?;
         tokio::select! {
-            outcome = Box::pin(undo(global, args, &bar, &begun)) => outcome,
+            outcome = Box::pin(undo(global, args, to, &bar, &begun)) => outcome,
             () = stop.wait() => Err(Failure::error(match begun.get() {
                 // An age such as `-10m` would mean a later time in the next run, so name the version.
                 Some(to) => format!("interrupted: the keys may be half undone; to finish, repeat the command with --to {to}"),
@@ -35,20 +35,16 @@ pub fn run(global: &Global, args: UndoArgs) -> Outcome {
 async fn undo(
     global: &Global,
     args: UndoArgs,
+    to: Moment,
     bar: &Arc<StageBar>,
     begun: &OnceLock<String>,
 ) -> Outcome {
-    let asks = !args.yes && !args.dry_run;
-    if asks && !confirm::is_interactive() {
-        return Err(Failure::CommandLine(
-            "add --yes to change the keys, or --dry-run to list them".into(),
-        ));
-    }
+    let asks = must_ask(&args)?;
     let selection = keys(global, &args)?;
     let options = UndoOptions {
         run_id: random_id()?,
         selection: selection.clone(),
-        to: args.to,
+        to,
         allow_erased: args.allow_erased,
         scratch: args.scratch.dir(),
         progress: bar.clone(),
@@ -75,7 +71,7 @@ async fn undo(
         let to = strata_backup::printed_version(&txn, planned.part.timestamp);
         is_wanted(planned).await && begun.set(to.await).is_ok()
     };
-    check_history(&txn, args.to).await?;
+    check_history(&txn, to).await?;
     let done = strata_backup::undo(&client, options, confirm).await?;
     bar.clear();
     if done.is_dry_run && asks && !is_needless(&done) {
@@ -126,8 +122,19 @@ async fn undo(
     })
 }
 
+/// Returns whether the user must confirm the changes.
+pub fn must_ask(args: &UndoArgs) -> Result<bool, Failure> {
+    let asks = !args.yes && !args.dry_run;
+    if asks && !confirm::is_interactive() {
+        return Err(Failure::CommandLine(
+            "add --yes to change the keys, or --dry-run to list them".into(),
+        ));
+    }
+    Ok(asks)
+}
+
 /// Returns the keys that the flags select.
-fn keys(global: &Global, args: &UndoArgs) -> Result<Selection, Failure> {
+pub fn keys(global: &Global, args: &UndoArgs) -> Result<Selection, Failure> {
     let default = (args.api == Some(Api::V2)).then(|| DEFAULT_KEYSPACE.to_owned());
     let scope = ScopeArgs {
         keyspace: args.scope.keyspace.clone().or(default),

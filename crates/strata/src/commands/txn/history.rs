@@ -13,12 +13,17 @@ use strata_keys::text::abbreviated;
 use super::key_or_prefix;
 use crate::args::{Global, HistoryArgs};
 use crate::commands::kv::space::Space;
-use crate::exit::Outcome;
+use crate::exit::{Failure, Outcome};
 use crate::{connect, output, text};
 
 pub async fn run(global: &Global, space: Space<'_>, args: &HistoryArgs) -> Outcome {
     let range = key_or_prefix(global, args.key.as_deref(), &args.prefix, space.hex)?;
     let is_key = args.key.is_some() && args.prefix.prefix.is_none();
+    if is_key && args.min_keys > 1 {
+        return Err(Failure::CommandLine(
+            "--min-keys selects the commits of a prefix: add --prefix".into(),
+        ));
+    }
     let connection = space.connect(global).await?;
     let at = match args.at {
         Some(moment) => connect::time_of(global, moment).await?,
@@ -27,7 +32,7 @@ pub async fn run(global: &Global, space: Space<'_>, args: &HistoryArgs) -> Outco
     let (client, keys, limit) = (connection.txn(), &range.start, args.limit.into());
     let page = match is_key {
         true => client.versions(keys, at, limit).await,
-        false => client.commits(keys, at, limit).await,
+        false => client.large_commits(keys, at, limit, args.min_keys).await,
     };
     let page = connection.explain(page).await?;
     let newest = page.items.first().map_or(page.begins, |first| first.ts);
@@ -71,6 +76,12 @@ impl Report {
         )
     }
 
+    /// Returns the command that reverts a commit alone.
+    fn revert(&self, commit: Timestamp) -> Option<String> {
+        let version = self.before(commit).map(|_| self.history.version(commit))?;
+        Some(self.selection.revert_command(&self.flags, version))
+    }
+
     fn json(&self) -> Value {
         let (page, hex) = (&self.page, self.hex);
         let entry = |ts: Timestamp, deletions: u64| {
@@ -80,6 +91,7 @@ impl Report {
                 "before": self.before(ts).map(|before| before.to_string()),
                 "date": date(ts.physical),
                 "deletions": deletions,
+                "revert": self.revert(ts),
                 "undo": self.undo(ts),
             })
         };
@@ -117,17 +129,20 @@ impl Report {
             lines.push(format!("for older entries, use --at {}", next.version()));
         }
         let first = page.items.first().map(|first| first.ts);
-        if let Some((ts, count @ 2..)) = page.most_deletions.filter(|(ts, _)| Some(*ts) != first)
+        if let Some((ts, count @ 2..)) = page.most_deletions
             && let Some(undo) = self.undo(ts)
         {
             lines.push(format!(
-                "the largest deletion, of {count} keys, was at {}; to undo it and all later changes, run:\n  {undo}",
+                "the largest deletion, of {count} keys, was at {}; to bring back its keys and those deleted later, run:\n  {undo} --only-deleted",
                 date(ts.physical)
             ));
         }
-        if let Some(undo) = first.and_then(|first| self.undo(first)) {
+        if let Some((revert, undo)) =
+            first.and_then(|first| self.revert(first).zip(self.undo(first)))
+        {
             lines.push(format!(
-                "to undo the top entry (choose another with --at TIMESTAMP) and all later changes, run:\n  {undo}"
+                "to revert only the top entry (choose another with --at TIMESTAMP), run:\n  {revert}\n\
+                 to undo it and all later changes, run:\n  {undo}"
             ));
         }
         lines.join("\n")
@@ -146,15 +161,15 @@ impl Report {
                 0 => commit.deletions.to_string(),
                 expired => format!("{} ({expired} expired)", commit.deletions),
             },
-            self.shown(detail),
+            shown(detail, self.hex),
         ]
     }
+}
 
-    /// Returns the beginning of a key or value. The JSON output has all of it.
-    fn shown(&self, bytes: &[u8]) -> String {
-        match self.hex {
-            true => abbreviated(hex::encode(bytes).as_bytes()),
-            false => abbreviated(bytes),
-        }
+/// Returns the beginning of a key or value. The JSON output has all of it.
+pub(super) fn shown(bytes: &[u8], hex: bool) -> String {
+    match hex {
+        true => abbreviated(hex::encode(bytes).as_bytes()),
+        false => abbreviated(bytes),
     }
 }

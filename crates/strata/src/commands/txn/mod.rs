@@ -2,7 +2,9 @@
 
 mod abort;
 mod history;
+pub mod revert;
 pub mod script;
+mod show;
 mod watch;
 
 use crate::args::{Api, Format, Global, Prefix, TxnArgs, TxnCommand};
@@ -116,6 +118,7 @@ pub async fn run(global: &Global, args: TxnArgs) -> Outcome {
             return range::list_prefix(global, space, &args).await;
         }
         Some(TxnCommand::History(args)) => return history::run(global, space, &args).await,
+        Some(TxnCommand::Show(args)) => return show::run(global, space, &args).await,
         Some(TxnCommand::Watch(args)) => return watch::run(global, space, &args).await,
         Some(TxnCommand::Abort { transaction }) => {
             let is_everywhere = api.is_none() && keyspace.is_none();

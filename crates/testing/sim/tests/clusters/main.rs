@@ -39,6 +39,7 @@ mod rebuild;
 mod replicas;
 mod requests;
 mod restarts;
+mod reverted_commits;
 mod reverts;
 mod runners;
 mod scheduling;
