@@ -78,15 +78,18 @@ def rates(run: "Run", cluster: Cluster, target: str) -> list[Row]:
 
 
 def coordination(run: "Run", cluster: Cluster, target: str) -> dict[str, float]:
-    """The delay of one watcher, and the results for one counter and one lock."""
+    """The delay of one watcher, and the results for counters, one lock and keys that expire."""
     quiet_seconds = QUIET_SECONDS * run.pick(5, 1)
     watch = measure(cluster, target, "watch", 1, run.seconds)
     quiet = measure(cluster, target, "watch", 1, quiet_seconds, "-interval", f"{QUIET_SECONDS}s")
     counter = measure(cluster, target, "add", COUNTER_CLIENTS, run.seconds)
     lock = measure(cluster, target, "lock", CONTENDERS, run.seconds)
+    transfers = measure(cluster, target, "transfer", CONNECTIONS, run.seconds)
+    logins = measure(cluster, target, "login", CONNECTIONS, run.seconds)
     return {"watch_ms": watch["p50_us"] / 1000, "quiet_watch_ms": quiet["p50_us"] / 1000,
             "adds": counter["ops_per_second"], "lock_wait_ms": lock["max_us"] / 1000,
-            "acquisitions": lock["ops_per_second"]}
+            "acquisitions": lock["ops_per_second"], "transfers": transfers["ops_per_second"],
+            "logins": logins["ops_per_second"]}
 
 
 def takeover_seconds(cluster: Cluster) -> float:

@@ -29,6 +29,8 @@ HTTP_LOADS = {"get": "gets", "put": "puts", "cas": "conditional puts"}
 # The key of each result, its name, the target for its ratio to etcd, and whether lower is better.
 COORDINATION = (("watch_ms", "from a put to a watcher on another node, median in ms", 2, True),
                 ("quiet_watch_ms", "from a put to a watcher after 3 s of quiet, median in ms", 2, True),
+                ("logins", "puts of keys that expire, per second", 2, False),
+                ("transfers", "transfers by `add`, per second", 2, False),
                 ("adds", "16 clients of one counter, per second", 1, False),
                 ("lock_wait_ms", "nine contenders for a lock, longest wait in ms", 2, True),
                 ("acquisitions", "nine contenders for a lock, acquisitions per second", 1, False))
@@ -144,9 +146,10 @@ def http_figures(part):
 
 
 def coordination_rows(part):
-    """Each measure with the results of StrataKV and etcd. Earlier results have none."""
+    """Each measure with the results of StrataKV and etcd. Earlier results lack some."""
     found = part.get("coordination")
-    return [(row, found["strata"][row[0]], found["etcd"][row[0]]) for row in COORDINATION if found]
+    return [(row, found["strata"][row[0]], found["etcd"][row[0]]) for row in COORDINATION
+            if found and row[0] in found["strata"]]
 
 
 def watch_and_lock_figures(part):

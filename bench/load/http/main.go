@@ -28,7 +28,7 @@ const (
 
 var (
 	target    = flag.String("target", "txn", "kv, txn or etcd")
-	kind      = flag.String("kind", "get", "get, put, cas, watch, idle, add or lock")
+	kind      = flag.String("kind", "get", "get, put, cas, watch, idle, add, lock, login or transfer")
 	endpoints = flag.String("endpoints", "", "HOST:PORT,...")
 	clients   = flag.Int("clients", 64, "number of connections")
 	length    = flag.Duration("time", 3*time.Second, "length of the measurement")
@@ -262,7 +262,8 @@ func main() {
 	flag.Parse()
 	prepare := map[string]func(int) task{"get": prepareRequests, "put": prepareRequests,
 		"cas": prepareRequests, "watch": prepareWatcher, "idle": prepareIdle,
-		"add": prepareCounter, "lock": prepareContender}[*kind]
+		"add": prepareCounter, "lock": prepareContender, "login": prepareLogins,
+		"transfer": prepareTransfers}[*kind]
 	if prepare == nil || *endpoints == "" {
 		log.Fatal("specify -endpoints and a valid -kind")
 	}
