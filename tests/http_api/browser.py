@@ -82,7 +82,7 @@ def test_binary_keys_and_values_with_many_quotes_are_shown(api: Client) -> None:
             api.expect(204, "PUT", f"{route}/?key={key}", value)
             page = browse(api, prefix=folder).follow(r"\xfe" * 80)
             assert shown in page.texts("pre")[0], page.text[:500]
-    equal(len(browse(api, prefix=api.prefix, history="true").texts("pre")), len(cases))
+    equal(len(browse(api, prefix=api.prefix, history="true").texts("pre")), 2 * len(cases))
 
 
 def test_deletion_among_other_writes_is_found_and_undone(api: Client) -> None:
@@ -132,7 +132,8 @@ def test_hostile_keys_and_values_stay_text(api: Client) -> None:
         api.expect(204, "PUT", f"txn/?key={quote(key)}", markup.encode())
         folder = browse(api, prefix=api.prefix)
         page = folder.follow(shown)
-        value, command = page.texts("pre")
+        value, revert, command = page.texts("pre")
+        equal(revert.partition(" --commit ")[0], command.partition(" --to ")[0])
         equal(value, markup)
         assert shlex.split(command) == command.split() and not set(command) & set("$`;&<>#")
         history = folder.follow("History and deleted keys")

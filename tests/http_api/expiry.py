@@ -33,7 +33,7 @@ def days(api: Client) -> dict[str, int | None]:
 
 def test_each_write_sets_keeps_or_removes_the_ttl(api: Client) -> None:
     a, b, c, d = (api.prefix + name for name in "abcd")
-    api.expect(204, "PUT", f"txn/{a}?ttl={DAY}", b"x" * 1000)
+    api.expect(204, "PUT", f"txn/{a}?ttl={DAY}", b"x" * 200_000)
     api.txn(
         put=[{"key": b, "value": "v", "ttl": 2 * DAY}],
         add=[{"key": c, "by": 1, "ttl": 3 * DAY}, {"key": d, "by": 1}],
@@ -49,7 +49,7 @@ def test_each_write_sets_keeps_or_removes_the_ttl(api: Client) -> None:
     )
     equal(written["sums"], [3, 3])
     equal(days(api), {"a": 5, "b": None, "c": 3, "d": 9})
-    equal(api.get(f"txn/{a}"), b"x" * 1000)
+    equal(api.get(f"txn/{a}"), b"x" * 200_000)
 
 
 def test_expiry_reaches_watches_waits_and_the_history(api: Client) -> None:

@@ -53,7 +53,7 @@ async fn printed_commands_undo_the_largest_deletion_and_a_chosen_version() {
             0,
         )
         .await;
-        assert_eq!(txn(&["scan $ p"]), "$'/a 1 $'/b 1 other 1");
+        assert_eq!(txn(&["scan $ p"]), "$'/a 1 $'/b 1 $'/c 1 other 1");
     }
 }
 

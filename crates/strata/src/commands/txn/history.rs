@@ -129,7 +129,7 @@ impl Report {
             lines.push(format!("for older entries, use --at {}", next.version()));
         }
         let first = page.items.first().map(|first| first.ts);
-        if let Some((ts, count @ 2..)) = page.most_deletions
+        if let Some((ts, count @ 2..)) = page.most_deletions.filter(|(ts, _)| Some(*ts) != first)
             && let Some(undo) = self.undo(ts)
         {
             lines.push(format!(
