@@ -21,6 +21,8 @@ use strata_proto::refusal::{TOO_LARGE, TOO_MANY_KEYS};
 const FOUND_BYTES_MAX: usize = 64 << 10;
 /// Maximum total size of the values that one call renews, and of the keys that it finds under prefixes.
 const READ_BYTES_MAX: usize = 4 << 20;
+/// The memory that a key under a prefix takes, besides its bytes.
+const KEY_OVERHEAD_BYTES: usize = 128;
 /// Maximum number of keys that one call deletes by prefix.
 const DELETED_KEYS_MAX: usize = 10_000;
 /// How long a call waits for other calls of its client that update the same keys.
@@ -143,6 +145,20 @@ impl TxnClient {
     /// one key. Otherwise the same as [`Transaction::add`] and [`Transaction::commit`], but conflicts
     /// are retried for up to 10 s.
     pub async fn write(&self, checks: &[Check], writes: &[Write]) -> TxnResult<Written> {
+        self.write_within(checks, writes, READ_BYTES_MAX).await
+    }
+
+    /// Like [`Self::write`], but with another limit than 4 MiB on the values that the call renews, and
+    /// the keys that it finds under prefixes.
+    ///
+    /// # Errors
+    /// Same as [`Self::write`]. Above the limit, the refusal is [`Refusal::TooLarge`](crate::Refusal::TooLarge).
+    pub async fn write_within(
+        &self,
+        checks: &[Check],
+        writes: &[Write],
+        bytes_max: usize,
+    ) -> TxnResult<Written> {
         let invalid = |message: &str| Err(TxnError::InvalidArgument(message.into()));
         if writes.is_empty() {
             return invalid("a transaction needs a put or a delete");
@@ -163,8 +179,18 @@ impl TxnClient {
             true => Locking::AfterConflict,
             false => Locking::Never,
         };
-        self.retry_conflicts(locking, |txn| try_write(txn, checks, writes))
-            .await
+        self.retry_conflicts(locking, |txn| {
+            try_write(
+                txn,
+                checks,
+                writes,
+                Allowance {
+                    bytes: 0,
+                    bytes_max,
+                },
+            )
+        })
+        .await
     }
 
     /// Waits until no other call of this client renews or adds to the same keys.
@@ -209,20 +235,25 @@ impl TxnClient {
     }
 }
 
-async fn try_write(mut txn: Transaction, checks: &[Check], writes: &[Write]) -> TxnResult<Written> {
+async fn try_write(
+    mut txn: Transaction,
+    checks: &[Check],
+    writes: &[Write],
+    mut allowance: Allowance,
+) -> TxnResult<Written> {
     let checked = Vec::from_iter(checks.iter().map(Check::key));
     if txn.locks.is_some() {
         let keys = checked.iter().chain(writes.iter().filter_map(Write::key));
         txn.lock_keys(&Vec::from_iter(keys)).await?;
     }
-    let (stored, sums) = match judge(&mut txn, checks, writes).await? {
+    let (stored, sums) = match judge(&mut txn, checks, writes, &mut allowance).await? {
         Ok(found) => found,
         Err(unmet) => return Ok(Written::Failed(unmet)),
     };
     if !planted!(CheckWithoutLock) {
         txn.lock_keys(&checked).await?;
     }
-    let deleted = delete_prefixes(&mut txn, writes).await?;
+    let deleted = delete_prefixes(&mut txn, writes, &mut allowance).await?;
     let mut next_sum = sums.iter();
     for (write, old) in writes.iter().zip(stored) {
         match write {
@@ -254,6 +285,7 @@ async fn judge(
     txn: &mut Transaction,
     checks: &[Check],
     writes: &[Write],
+    allowance: &mut Allowance,
 ) -> TxnResult<Result<Found, Vec<Unmet>>> {
     let snapshot =
         (txn.locks.as_ref()).map_or_else(|| txn.snapshot.clone(), |locks| locks.snapshot());
@@ -266,7 +298,7 @@ async fn judge(
         (checks.iter().map(Check::key).enumerate().chain(reading)).unzip();
     let mut holds = Vec::from_iter(checks.iter().map(|check| check.holds(None, now)));
     let mut found = vec![(None, None); checks.len() + writes.len()];
-    let (mut stored, mut bytes, mut bytes_left) = (vec![None; writes.len()], 0, FOUND_BYTES_MAX);
+    let (mut stored, mut bytes_left) = (vec![None; writes.len()], FOUND_BYTES_MAX);
     let visit = |position: usize, item: Item| {
         let index = indexes[position];
         txn.rely_on(&item.key, item.expires_at_ms);
@@ -276,8 +308,7 @@ async fn judge(
                 return Ok(());
             }
         } else {
-            bytes += item.value.len();
-            check_size("renewed values", bytes)?;
+            allowance.take(item.value.len())?;
             let (value, expires_at_ms) = (Bytes::copy_from_slice(&item.value), item.expires_at_ms);
             stored[index - checks.len()] = Some(Stored {
                 value,
@@ -328,8 +359,12 @@ async fn judge(
 }
 
 /// Deletes the keys under the writes' prefixes that no other write names, and returns their number.
-async fn delete_prefixes(txn: &mut Transaction, writes: &[Write]) -> TxnResult<usize> {
-    let (mut keys, mut bytes) = (BTreeSet::new(), 0);
+async fn delete_prefixes(
+    txn: &mut Transaction,
+    writes: &[Write],
+    allowance: &mut Allowance,
+) -> TxnResult<usize> {
+    let mut keys = BTreeSet::new();
     for write in writes {
         let Write::DeletePrefix(prefix) = write else {
             continue;
@@ -340,10 +375,9 @@ async fn delete_prefixes(txn: &mut Transaction, writes: &[Write]) -> TxnResult<u
         })?;
         while let Some(page) = pages.next().await? {
             for (key, _) in page {
-                bytes += key.len();
+                allowance.take(key.len() + KEY_OVERHEAD_BYTES)?;
                 keys.insert(Bytes::copy_from_slice(&key));
             }
-            check_size("keys under the prefixes", bytes)?;
             if keys.len() > DELETED_KEYS_MAX {
                 return Err(TxnError::Refused(TOO_MANY_KEYS.about(
                     DELETED_KEYS_MAX,
@@ -361,12 +395,24 @@ async fn delete_prefixes(txn: &mut Transaction, writes: &[Write]) -> TxnResult<u
     Ok(keys.len())
 }
 
-fn check_size(what: &str, bytes: usize) -> TxnResult<()> {
-    match bytes <= READ_BYTES_MAX {
-        true => Ok(()),
-        false => Err(TxnError::Refused(TOO_LARGE.about(
-            format_args!("{what}: a total of {bytes}"),
-            format_args!("{READ_BYTES_MAX}: use several requests"),
-        ))),
+/// Limits what an attempt keeps of the stored data.
+struct Allowance {
+    bytes: usize,
+    bytes_max: usize,
+}
+
+impl Allowance {
+    fn take(&mut self, bytes: usize) -> TxnResult<()> {
+        self.bytes += bytes;
+        if self.bytes <= self.bytes_max {
+            return Ok(());
+        }
+        Err(TxnError::Refused(TOO_LARGE.about(
+            format_args!(
+                "for renewed values and keys under prefixes, a total of {}",
+                self.bytes
+            ),
+            format_args!("{}: use several requests", self.bytes_max),
+        )))
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::mem::discriminant;
+use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,13 +11,16 @@ use serde::{Deserialize, Deserializer};
 use serde_json::json;
 use serde_json::value::RawValue;
 use strata_client::txn::{self, Check, Unmet, Version, Write, Written};
-use strata_client::{Timestamp, TxnClient};
+use strata_client::{Refusal, Timestamp, TxnClient};
 
 use super::{Call, JSON, content, no_content, parse_etag, read, with_etag};
 use crate::json::{self, Data, ITEMS_MAX, Integer, KEYS_MAX, List, TOO_MANY_KEYS, Text, present};
 use crate::problem::{Code, Current, Member, Problem, Result};
 use crate::query::invalid;
 use crate::{Response, body};
+
+/// A write may keep this much stored data without the budget, and at most this much with it.
+const READ_BYTES: Range<usize> = 4 << 10..4 << 20;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -262,7 +266,7 @@ async fn commit(
     for condition in conditions {
         checks.push(condition.into_check(&client).await?);
     }
-    match client.write(&checks, writes).await? {
+    match write(call, &client, &checks, writes).await? {
         Written::Failed(unmet) => Err(explain(&client, &checks, writes, unmet).await?),
         Written::Committed { ts, sums, deleted } => {
             match client.history(ts).await {
@@ -271,6 +275,33 @@ async fn commit(
                 Err(error) => Err(Code::Unknown
                     .because(format!("committed, but the version is unknown: {error}"))),
             }
+        }
+    }
+}
+
+/// Writes within the budget. A short request can renew large values, or delete many keys.
+async fn write(
+    call: &Call<'_>,
+    client: &TxnClient,
+    checks: &[Check],
+    writes: &[Write],
+) -> Result<Written> {
+    let reads = writes
+        .iter()
+        .any(|write| !matches!(write, Write::Put(..) | Write::Delete(_)));
+    let (mut reservation, mut bytes_max) = (call.gateway.budget.reservation(), READ_BYTES.start);
+    loop {
+        match client.write_within(checks, writes, bytes_max).await {
+            Err(error)
+                if reads
+                    && error.refusal() == Some(Refusal::TooLarge)
+                    && bytes_max < READ_BYTES.end =>
+            {
+                bytes_max = READ_BYTES.end.min(bytes_max * 32);
+                // As for a request's body, the commit makes a copy.
+                reservation.resize(2 * bytes_max)?;
+            }
+            written => return Ok(written?),
         }
     }
 }

@@ -210,6 +210,10 @@ pub enum Family {
     Lock2,
     /// API v2 transaction commit records.
     Write2,
+    /// API v1 versions that expire.
+    Expiry,
+    /// API v2 versions that expire.
+    Expiry2,
     /// State records, sessions and the scheduler's records.
     Raft,
 }

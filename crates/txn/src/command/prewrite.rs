@@ -58,16 +58,18 @@ pub(crate) struct StagedKey {
     pub key: Bytes,
     /// The key's lock, without the fields that only an async commit sets.
     pub lock: Lock,
-    /// The commit timestamp of the key's last put, if that has expired but is not deleted yet.
-    expired_put: Option<Timestamp>,
+    /// If the key's value expires: its commit timestamp, and whether its time has passed.
+    expiring_put: Option<(Timestamp, bool)>,
     long_value: Option<Bytes>,
     replaces_lock: bool,
 }
 
+/// `now_ms` is the store's estimate of the cluster's time.
 pub(crate) fn check(
     reader: &Reader<'_>,
     request: &PrewriteRequest,
     safe: SafePoints,
+    now_ms: u64,
 ) -> Result<Staged> {
     let start_ts = Timestamp(request.start_version);
     let mut staged = Staged {
@@ -114,6 +116,7 @@ pub(crate) fn check(
             expected_for_update_ts: constraint.ok().map(|at| Timestamp(constraints[at].1)),
             is_rolled_back: status == TxnStatus::RolledBack,
             history,
+            now_ms: now_ms.max(read_ms(request)),
         };
         match key.stage(reader, lock) {
             Ok(None) => {}
@@ -158,6 +161,11 @@ fn only_checks(request: &PrewriteRequest, mutation: &Mutation) -> bool {
     mutation.op() == Op::CheckNotExists && !(request.use_async_commit && request.max_commit_ts == 0)
 }
 
+/// Returns the time by which a transaction judges whether a key exists.
+fn read_ms(request: &PrewriteRequest) -> u64 {
+    Timestamp(request.start_version.max(request.for_update_ts)).physical_ms()
+}
+
 fn requested_floor(request: &PrewriteRequest) -> Timestamp {
     let read_ts = Timestamp(request.start_version.max(request.for_update_ts));
     read_ts.next().max(Timestamp(request.min_commit_ts))
@@ -182,16 +190,13 @@ struct KeyCheck<'a> {
     expected_for_update_ts: Option<Timestamp>,
     is_rolled_back: bool,
     history: History,
+    /// A time that is not before the transaction's own, and close to the present.
+    now_ms: u64,
 }
 
 impl KeyCheck<'_> {
     fn start_ts(&self) -> Timestamp {
         Timestamp(self.request.start_version)
-    }
-
-    /// Returns the time by which this transaction judges whether a key has expired.
-    fn clock_ms(&self) -> u64 {
-        Timestamp(self.request.start_version.max(self.request.for_update_ts)).physical_ms()
     }
 
     /// Checks the mutation and stages its lock. Returns `None` if the mutation needs no lock.
@@ -213,12 +218,17 @@ impl KeyCheck<'_> {
             _ => self.mutation.assertion(),
         };
         let change = reader.latest_change(key, &self.history)?;
-        // A pessimistic lock keeps a key that it has found alive.
-        let seen_ms = (own.as_ref()).map_or(self.clock_ms(), |own| own.for_update_ts.physical_ms());
-        let expired = change
-            .as_ref()
-            .filter(|(_, write)| write.has_expired(seen_ms));
-        let expired_put = expired.map(|(commit_ts, _)| *commit_ts);
+        let expiring = change.as_ref().filter(|(_, write)| write.is_expiring());
+        let has_expired = expiring.is_some_and(|(_, put)| put.has_expired(self.now_ms));
+        // A pessimistic lock delays the deletion of a key that it has found alive. Others may have
+        // seen the key expire meanwhile, so this transaction must not bring it back.
+        if let (Some((commit_ts, put)), Some(own), true) = (expiring, &own, has_expired)
+            && !put.has_expired(own.for_update_ts.physical_ms())
+        {
+            let (own, other) = ((own.start_ts, &own.primary), (put.start_ts, *commit_ts));
+            return Err(write_conflict(key, own, other, Reason::Optimistic).into());
+        }
+        let expiring_put = expiring.map(|(commit_ts, _)| (*commit_ts, has_expired));
         self.check_existence(assertion, change.as_ref())?;
         let kind = match op {
             _ if only_checks(request, self.mutation) => return Ok(None),
@@ -251,7 +261,7 @@ impl KeyCheck<'_> {
         Ok(Some(StagedKey {
             key: key.clone(),
             lock,
-            expired_put,
+            expiring_put,
             long_value: value.filter(|value| !is_short(value)),
             replaces_lock,
         }))
@@ -352,7 +362,7 @@ impl KeyCheck<'_> {
         change: Option<&(Timestamp, Write)>,
     ) -> Result<()> {
         let key = &self.mutation.key;
-        let exists = change.is_some_and(|(_, write)| write.is_live(self.clock_ms()));
+        let exists = change.is_some_and(|(_, write)| write.is_live(read_ms(self.request)));
         if exists && matches!(self.mutation.op(), Op::Insert | Op::CheckNotExists) {
             return Err(already_exists(key).into());
         }
@@ -378,8 +388,11 @@ impl Staged {
     /// Returns the puts that have expired, and whose keys must be deleted first.
     pub(crate) fn expired_puts(&self) -> Vec<(Bytes, Timestamp)> {
         let keys = self.keys.iter();
-        keys.filter_map(|one| Some((one.key.clone(), one.expired_put?)))
-            .collect()
+        let expired = |one: &StagedKey| match one.expiring_put? {
+            (commit_ts, true) => Some((one.key.clone(), commit_ts)),
+            (_, false) => None,
+        };
+        keys.filter_map(expired).collect()
     }
 
     /// Returns whether the staged keys need a commit timestamp from the store.
@@ -442,13 +455,17 @@ impl Staged {
             mut lock,
             long_value,
             replaces_lock,
-            ..
+            expiring_put,
         } in self.keys
         {
             if let Some(value) = long_value {
                 batch.put_value(&key, lock.start_ts, value);
             }
             if is_one_pc {
+                // Otherwise the region would have to write at the replaced value's time.
+                if let Some((replaced_ts, _)) = expiring_put.filter(|_| lock.kind != Op::Lock) {
+                    batch.delete_expiry(&key, replaced_ts);
+                }
                 // `commit_ts` is at least `floor`, which is later than all records of the key, so
                 // this write cannot overwrite a rollback record.
                 batch.put_write(&key, commit_ts, &Write::commit(lock, false));

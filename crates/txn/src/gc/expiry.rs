@@ -85,12 +85,23 @@ impl TxnService {
         let (clock_ms, _) = self.synced.clock(self.host.now());
         let spans = self.timers.take(index, clock_ms);
         let unchanged = Vec::from_iter(spans.iter().map(|span| (span.start.clone(), 0)));
-        let (pieces, kept) = match Box::pin(self.expire_spans(&target, spans, clock_ms)).await {
+        let (pieces, again) = match Box::pin(self.expire_spans(&target, spans, clock_ms)).await {
             Ok(done) => done,
             Err(_) => (Vec::new(), unchanged),
         };
-        let has_more = self.timers.settle(index, &pieces, clock_ms) && kept.is_empty();
-        self.timers.note(index, kept);
+        let has_more = self.timers.settle(index, &pieces, clock_ms) && !pieces.is_empty();
+        // Locked keys wait, so that they cannot fill every survey, and hide the keys after them.
+        let later = |(key, time): Piece| {
+            (
+                key,
+                if time == 0 {
+                    0
+                } else {
+                    time.max(clock_ms + TICK.as_millis() as u64)
+                },
+            )
+        };
+        self.timers.note(index, again.into_iter().map(later));
         has_more
     }
 

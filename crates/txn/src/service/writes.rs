@@ -38,8 +38,8 @@ impl TxnService {
 
         let request = Arc::new(request);
         let (mut latched, mut staged) = self.stage(target, &keys, &request).await?;
-        // A key may have expired without being deleted yet. Delete it first, because watchers must
-        // learn of every expiry that a read could have seen.
+        // A key may have expired without being deleted yet. Delete it first, so that watchers learn
+        // of it, and a transaction that has seen the value gets a conflict.
         let expired = staged.expired_puts();
         if !expired.is_empty() {
             drop(latched);
@@ -123,11 +123,12 @@ impl TxnService {
             true,
         );
         let (checked, safe) = (request.clone(), latched.snapshot.safe);
+        let (now_ms, _) = self.synced.clock(self.host.now());
         let staged = self.compute(
             &latched.snapshot,
             class_of(keys.len()),
             target.deadline(),
-            move |reader| prewrite::check(reader, &checked, safe),
+            move |reader| prewrite::check(reader, &checked, safe, now_ms),
         );
         match staged.await {
             Err(Error::Keys(errors)) => {

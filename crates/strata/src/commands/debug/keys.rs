@@ -68,9 +68,9 @@ impl KeysArgs {
     fn mode(&self) -> Result<Mode, Failure> {
         match self.cf {
             Family::Raw2 => Ok(Mode::Raw),
-            Family::Default2 | Family::Lock2 | Family::Write2 => Ok(Mode::Txn),
+            Family::Default2 | Family::Lock2 | Family::Write2 | Family::Expiry2 => Ok(Mode::Txn),
             _ => Err(Failure::CommandLine(
-                "--keyspace-id needs --cf raw2, default2, lock2 or write2".into(),
+                "--keyspace-id needs --cf raw2, default2, lock2, write2 or expiry2".into(),
             )),
         }
     }
@@ -85,6 +85,8 @@ impl KeysArgs {
             Family::Default2 => Cf::Default2,
             Family::Lock2 => Cf::Lock2,
             Family::Write2 => Cf::Write2,
+            Family::Expiry => Cf::Expiry,
+            Family::Expiry2 => Cf::Expiry2,
             Family::Raft => Cf::Raft,
         }
     }
@@ -95,6 +97,7 @@ impl KeysArgs {
             Family::Raw2 => Form::Raw(RawSpace::RawV2),
             Family::Lock | Family::Lock2 => Form::Lock,
             Family::Default | Family::Write | Family::Default2 | Family::Write2 => Form::Version,
+            Family::Expiry | Family::Expiry2 => Form::Version,
             Family::Raft => Form::Record,
         }
     }

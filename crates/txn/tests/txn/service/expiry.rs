@@ -112,6 +112,38 @@ fn expiry_conflicts_only_with_a_transaction_that_could_see_the_key() {
 }
 
 #[test]
+fn transaction_that_has_read_a_key_cannot_revive_it() {
+    Cluster::new().script(
+        "write 10 20 until1000:a=1 until1000:b=1
+         lock 30 b --ttl=max
+         advance 1001
+         scan 1000ms+0 => none
+         prewrite 31 a=2 --1pc => conflict...
+         prewrite 30 b=2 --for-update=30 => conflict...",
+    );
+}
+
+#[test]
+fn many_locked_keys_do_not_hide_later_ones() {
+    let cluster = start();
+    let keys =
+        |form: &str| String::from_iter((0..1500).map(|n| form.replace('#', &format!("a{n:04}"))));
+    cluster.script(&format!(
+        "prewrite 10{} until1000:z=1 --1pc => ok ...",
+        keys(" until1000:#=1")
+    ));
+    cluster.script(&format!("lock 30{} --ttl=max\nadvance 2000", keys(" #")));
+    assert_eq!(expired(&cluster), 1);
+}
+
+#[test]
+fn one_phase_renewal_leaves_nothing_to_do_at_the_old_time() {
+    let cluster = start();
+    cluster.script("write 10 20 until1000:a=1\nprewrite 30 until9000:a=1 --1pc => ok ...");
+    assert_eq!(records(&cluster, "expiry"), 1);
+}
+
+#[test]
 fn lock_from_before_the_expiry_delays_only_its_own_key() {
     let cluster = start();
     cluster.script(
