@@ -92,7 +92,7 @@ impl HistoryLimit {
             Self::Created => "is too old, because the cluster was created or upgraded later",
             Self::Keyspace => "precedes the creation of the keyspace",
             Self::Erased => {
-                "precedes a range or keyspace deletion that erased history of these keys (a backup or undo skips those with --allow-erased)"
+                "precedes a range or keyspace deletion that erased history of these keys (a narrower prefix may avoid it, and a backup or a whole undo skips it with --allow-erased)"
             }
         }
     }

@@ -92,7 +92,7 @@ fn list(history: &History, place: &Place, changes: impl Fn(usize, &Commit) -> Ht
                         a href=(place.link_at(&before.0.to_string(), false)) { "View before" }
                         details {
                             summary { "Undo" }
-                            "This command reverts only these changes, and leaves keys that have changed since."
+                            "This command reverts only these changes, and no other key of their transaction. It leaves keys that have changed since."
                             pre.command { (revert.0) }
                             @if commit.entry.deletions > commit.expired {
                                 "This one brings back these keys and those deleted later, and changes no key that exists."

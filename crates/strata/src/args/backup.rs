@@ -281,7 +281,7 @@ interruption, repeat the command. If a client has written the keys meanwhile, us
 pub struct UndoArgs {
     /// Revert only this commit, in one transaction: a version or timestamp from `strata txn history`.
     /// Keys that have changed since are named, and stay as they are.
-    #[arg(long, value_name = "VERSION", value_parser = time::commit, conflicts_with = "allow_erased")]
+    #[arg(long, value_name = "VERSION", value_parser = time::commit, conflicts_with_all = ["allow_erased", "scratch_dir"])]
     pub commit: Option<Moment>,
     /// If several transactions share the commit's version, revert this one, as `strata txn show` names it.
     #[arg(long, value_name = "ID", conflicts_with = "to")]
@@ -294,7 +294,7 @@ pub struct UndoArgs {
     #[arg(long, value_name = "TIME", value_parser = time::moment, allow_hyphen_values = true)]
     pub to: Option<Moment>,
     /// Bring back the keys that existed at that time and are gone now, and change no other key.
-    #[arg(long, conflicts_with_all = ["commit", "allow_erased"])]
+    #[arg(long, conflicts_with_all = ["commit", "allow_erased", "scratch_dir"])]
     pub only_deleted: bool,
     #[command(flatten)]
     pub scope: ScopeArgs,
@@ -302,7 +302,8 @@ pub struct UndoArgs {
     #[arg(long, group = "keys", value_parser = NonEmptyStringValueParser::new())]
     pub key: Option<String>,
     /// Select only the keys of API v1, or with v2 those of the DEFAULT keyspace. By default, --prefix
-    /// and --key apply to both, and without them the command covers every keyspace too.
+    /// and --key apply to both, and without them the command covers every keyspace too. With --commit
+    /// or --only-deleted, the default is v1.
     #[arg(
         long,
         value_enum,

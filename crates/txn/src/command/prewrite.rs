@@ -219,14 +219,17 @@ impl KeyCheck<'_> {
         };
         let change = reader.latest_change(key, &self.history)?;
         let expiring = change.as_ref().filter(|(_, write)| write.is_expiring());
-        let has_expired = expiring.is_some_and(|(_, put)| put.has_expired(self.now_ms));
+        let mut has_expired = expiring.is_some_and(|(_, put)| put.has_expired(self.now_ms));
         // A pessimistic lock delays the deletion of a key that it has found alive. Others may have
         // seen the key expire meanwhile, so this transaction must not bring it back.
         if let (Some((commit_ts, put)), Some(own), true) = (expiring, &own, has_expired)
             && !put.has_expired(own.for_update_ts.physical_ms())
         {
-            let (own, other) = ((own.start_ts, &own.primary), (put.start_ts, *commit_ts));
-            return Err(write_conflict(key, own, other, Reason::Optimistic).into());
+            if op != Op::Del {
+                let (own, other) = ((own.start_ts, &own.primary), (put.start_ts, *commit_ts));
+                return Err(write_conflict(key, own, other, Reason::Optimistic).into());
+            }
+            has_expired = false;
         }
         let expiring_put = expiring.map(|(commit_ts, _)| (*commit_ts, has_expired));
         self.check_existence(assertion, change.as_ref())?;

@@ -85,33 +85,21 @@ impl TxnService {
         let (clock_ms, _) = self.synced.clock(self.host.now());
         let spans = self.timers.take(index, clock_ms);
         let unchanged = Vec::from_iter(spans.iter().map(|span| (span.start.clone(), 0)));
-        let (pieces, again) = match Box::pin(self.expire_spans(&target, spans, clock_ms)).await {
-            Ok(done) => done,
-            Err(_) => (Vec::new(), unchanged),
-        };
-        let has_more = self.timers.settle(index, &pieces, clock_ms) && !pieces.is_empty();
-        // Locked keys wait, so that they cannot fill every survey, and hide the keys after them.
-        let later = |(key, time): Piece| {
-            (
-                key,
-                if time == 0 {
-                    0
-                } else {
-                    time.max(clock_ms + TICK.as_millis() as u64)
-                },
-            )
-        };
-        self.timers.note(index, again.into_iter().map(later));
-        has_more
+        let done = Box::pin(self.expire_spans(&target, spans, clock_ms)).await;
+        let (pieces, again, has_progress) = done.unwrap_or((Vec::new(), unchanged, false));
+        let has_more = self.timers.settle(index, &pieces, clock_ms);
+        self.timers.note(index, again);
+        has_more && has_progress
     }
 
-    /// Returns the new pieces of these spans, and the due puts that had to stay.
+    /// Returns the new pieces of these spans, the due puts that had to stay, and whether those were
+    /// not all of them.
     async fn expire_spans(
         &self,
         target: &Target,
         spans: Vec<Span>,
         clock_ms: u64,
-    ) -> Result<(Vec<Piece>, Vec<Piece>)> {
+    ) -> Result<(Vec<Piece>, Vec<Piece>, bool)> {
         // A replaced leader can only miss puts that its successor finds, so no round is needed.
         let snapshot = self.unconfirmed_snapshot(target).await?;
         let bytes_max = KEY_BYTES_MAX.min(self.options.max_entry_bytes / 16);
@@ -123,6 +111,9 @@ impl TxnService {
         );
         let found = found.await?;
         drop(snapshot);
-        Ok((found.pieces, self.expire(target, found.due).await?))
+        let due = found.due.len();
+        let kept = self.expire(target, found.due).await?;
+        let has_progress = kept.len() < due.max(1);
+        Ok((found.pieces, kept, has_progress))
     }
 }

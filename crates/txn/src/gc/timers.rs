@@ -29,6 +29,8 @@ struct Ranges {
     /// The timers by the first engine key of their range, which ends where the next one begins.
     times: BTreeMap<Vec<u8>, u64>,
     earliest: u64,
+    /// Where the next survey begins. Otherwise, locked keys could fill each one, and hide later keys.
+    cursor: Vec<u8>,
 }
 
 impl Default for Ranges {
@@ -36,6 +38,7 @@ impl Default for Ranges {
         Ranges {
             times: BTreeMap::from([(Vec::new(), NEVER)]),
             earliest: NEVER,
+            cursor: Vec::new(),
         }
     }
 }
@@ -93,14 +96,15 @@ impl Timers {
     /// them with [`Timers::settle`].
     pub(super) fn take(&self, index: (u64, Api), clock_ms: u64) -> Vec<Span> {
         let mut all = self.0.lock();
-        let Some(Ranges { times, .. }) = all.get_mut(&index) else {
+        let Some(Ranges { times, cursor, .. }) = all.get_mut(&index) else {
             return Vec::new();
         };
-        let due = times.iter_mut().filter(|(_, time)| **time <= clock_ms);
-        let starts = Vec::from_iter(due.take(DUE_MAX).map(|(start, time)| {
-            *time = NEVER;
-            start.clone()
-        }));
+        let in_turn = times
+            .range(cursor.clone()..)
+            .chain(times.range(..cursor.clone()));
+        let due = in_turn.filter(|(_, time)| **time <= clock_ms).take(DUE_MAX);
+        let starts = Vec::from_iter(due.map(|(start, _)| start.clone()));
+        times.extend(starts.iter().map(|start| (start.clone(), NEVER)));
         let span = |start: Vec<u8>| {
             let next = times
                 .range::<Vec<u8>, _>((Excluded(&start), Unbounded))
@@ -115,6 +119,8 @@ impl Timers {
     pub(super) fn settle(&self, index: (u64, Api), pieces: &[Piece], clock_ms: u64) -> bool {
         let mut all = self.0.lock();
         let ranges = all.entry(index).or_default();
+        let unread = pieces.iter().find(|(_, time)| *time == 0);
+        ranges.cursor = (unread.or(pieces.last())).map_or(Vec::new(), |(start, _)| start.clone());
         // Each piece inherits its range's timer, which has the puts that the survey may have missed.
         for (start, _) in pieces {
             let noted = *ranges.time_at(start);
@@ -158,7 +164,7 @@ mod tests {
         assert!(!timers.settle(INDEX, &pieces([("", 30), ("h", 10), ("p", 30)]), 0));
         assert!(take(&timers, 9).is_empty());
         timers.note(INDEX, pieces([("q", 20), ("a", 40)]));
-        assert_eq!(take(&timers, 20), ["h..p", r"p..\xff"]);
+        assert_eq!(take(&timers, 20), [r"p..\xff", "h..p"]);
         // An empty range joins the one before it.
         timers.settle(INDEX, &pieces([("h", NEVER), ("p", 50)]), 20);
         assert_eq!(take(&timers, 30), ["..p"]);

@@ -156,7 +156,7 @@ impl TxnClient {
     }
 
     /// Like [`Self::commits`], but omits the commits that have changed fewer than `keys_min` of these
-    /// keys. A page examines up to 100,000 commits, so it may be empty although another follows.
+    /// keys, apart from expiry. A page examines up to 100,000 commits, so it may be empty although another follows.
     ///
     /// # Errors
     /// Same as [`Self::versions`].
@@ -195,7 +195,9 @@ impl TxnClient {
         let most = deletions.into_iter().rev().max_by_key(|(_, count)| *count);
         let unexamined = (newest.len() > examined)
             .then(|| newest.values().nth(1).map(|last| preceding(last.ts)));
-        let is_large = |commit: &Commit| commit.puts + commit.deletions >= keys_min;
+        let is_large = |commit: &Commit| {
+            keys_min <= 1 || commit.puts + commit.deletions - commit.expired >= keys_min
+        };
         let items = newest
             .into_values()
             .rev()

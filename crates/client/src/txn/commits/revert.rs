@@ -3,11 +3,15 @@
 //! An undo returns a whole range to an earlier time, and so discards correct writes too. These calls
 //! use ordinary transactions instead, which conflict with any write that they have not seen.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
+use strata_keys::successor;
 use strata_proto::refusal::NEEDS_LEVEL;
 
 use super::preceding;
 use super::scan::VersionScan;
+use crate::txn::feed::FeedChange;
 use crate::txn::lease::Lease;
 use crate::txn::retries::Locking;
 use crate::txn::{Item, PastRead, Time, Transaction, TxnClient, TxnError, TxnResult};
@@ -25,8 +29,8 @@ pub struct Changed {
     pub key: Bytes,
     /// The start timestamp of the transaction. Concurrent transactions can share a commit timestamp.
     pub transaction: u64,
-    /// Whether a later commit has put or deleted the key again.
-    pub is_superseded: bool,
+    /// When the key was last put or deleted, which may be that commit.
+    pub latest: Timestamp,
 }
 
 /// Lists the keys of a range that were committed at a timestamp, in order, as of `now`.
@@ -39,34 +43,52 @@ pub async fn changed_keys(
     commit: Timestamp,
     now: Timestamp,
 ) -> TxnResult<Vec<Changed>> {
-    let past = PastRead::begin(client, range, Time::At(now.version())).await?;
-    let mut scan = VersionScan::new(&past);
-    (scan.request.from_ts, scan.request.skips_values) = (preceding(commit).version(), true);
-    // A key's versions arrive newest first.
-    let (mut found, mut last_key) = (Vec::new(), None);
+    let mut found = Vec::new();
+    let visit = |change: &FeedChange, newest: &FeedChange| {
+        if change.commit_ts != commit.version() {
+            return Ok(());
+        }
+        if found.len() == KEYS_MAX {
+            return Err(TxnError::InvalidArgument(format!(
+                "the commit has over {KEYS_MAX} keys: select some with --prefix"
+            )));
+        }
+        found.push(Changed {
+            key: Bytes::copy_from_slice(&client.api.user_key(&change.key)),
+            transaction: change.start_ts,
+            latest: Timestamp::from_version(newest.commit_ts),
+        });
+        Ok(())
+    };
+    visit_changes(client, range, preceding(commit), now, visit).await?;
+    Ok(found)
+}
+
+/// Passes each change after `since` to `visit`, with the newest change of its key. The changes have no
+/// values, and include all up to `now`. They are in key order, and each key's newest first.
+async fn visit_changes(
+    client: &TxnClient,
+    range: &Scan,
+    since: Timestamp,
+    now: Timestamp,
+    mut visit: impl FnMut(&FeedChange, &FeedChange) -> TxnResult<()>,
+) -> TxnResult<()> {
+    let past = PastRead::begin(client, range, Time::At(since.version())).await?;
+    let present = PastRead::begin(client, range, Time::At(now.version())).await?;
+    let mut scan = VersionScan::new(&present);
+    (scan.request.from_ts, scan.request.skips_values) = (since.version(), true);
+    let mut newest = None::<FeedChange>;
     while let Some(changes) = scan.next_page().await? {
         for change in changes {
-            let is_superseded = last_key.replace(change.key.clone()).as_ref() == Some(&change.key);
-            if change.commit_ts != commit.version() {
-                continue;
-            }
             if change.start_ts == 0 {
-                let message = NEEDS_LEVEL.about("listing a commit", "17: upgrade all nodes");
+                let message = NEEDS_LEVEL.about("reading single commits", "17: upgrade all nodes");
                 return Err(TxnError::Refused(message));
             }
-            if found.len() == KEYS_MAX {
-                return Err(TxnError::InvalidArgument(format!(
-                    "the commit has over {KEYS_MAX} keys: select some with --prefix"
-                )));
-            }
-            found.push(Changed {
-                key: Bytes::copy_from_slice(&client.api.user_key(&change.key)),
-                transaction: change.start_ts,
-                is_superseded,
-            });
+            newest.take_if(|newest| newest.key != change.key);
+            visit(&change, newest.get_or_insert_with(|| change.clone()))?;
         }
     }
-    Ok(found)
+    past.confirm().await
 }
 
 /// Which commit to revert, and how.
@@ -76,8 +98,9 @@ pub struct Revert {
     pub commit: Timestamp,
     /// The start timestamp of the transaction. It is needed if several share the commit timestamp.
     pub transaction: Option<u64>,
-    /// Whether to revert the keys that have changed since, too.
-    pub overwrites: bool,
+    /// The keys that have changed since the commit are reverted too, if that was up to this time. A
+    /// user cannot have agreed to discard later changes.
+    pub overwrites_until: Timestamp,
     /// Whether to write nothing.
     pub is_dry_run: bool,
 }
@@ -87,7 +110,9 @@ pub struct Revert {
 pub struct Reverted {
     /// The keys that have returned to their state before the commit.
     pub keys: Vec<Bytes>,
-    /// The keys that have changed since the commit. With `overwrites`, they are in `keys` too.
+    /// Those among them that had changed since the commit.
+    pub overwritten: Vec<Bytes>,
+    /// The keys that stay, because they have changed since the commit.
     pub superseded: Vec<Bytes>,
     /// Applications' locks, which stay as they are.
     pub locks: Vec<Bytes>,
@@ -135,17 +160,8 @@ async fn try_revert(mut txn: Transaction, range: &Scan, revert: Revert) -> TxnRe
     let current = txn.snapshot.items(&keys, VALUE_BYTES_MAX).await?;
     past.confirm().await?;
     let mut done = Reverted::default();
-    for (
-        (
-            Changed {
-                key, is_superseded, ..
-            },
-            old,
-        ),
-        current,
-    ) in changed.into_iter().zip(old).zip(current)
-    {
-        let old = old.filter(|old| is_unexpired(old, now));
+    for ((Changed { key, latest, .. }, old), current) in changed.into_iter().zip(old).zip(current) {
+        let old = old.filter(|old| is_unexpired(old.expires_at_ms, now));
         let state = |item: &Item| (item.value.clone(), item.expires_at_ms);
         if old.as_ref().map(state) == current.as_ref().map(state) {
             continue;
@@ -154,11 +170,12 @@ async fn try_revert(mut txn: Transaction, range: &Scan, revert: Revert) -> TxnRe
             done.locks.push(key);
             continue;
         }
-        if is_superseded {
-            done.superseded.push(key.clone());
-            if !revert.overwrites {
-                continue;
-            }
+        if latest > revert.commit.max(revert.overwrites_until) {
+            done.superseded.push(key);
+            continue;
+        }
+        if latest > revert.commit {
+            done.overwritten.push(key.clone());
         }
         match old {
             Some(old) => txn.put_until(&key, old.value, old.expires_at_ms).await?,
@@ -172,15 +189,16 @@ async fn try_revert(mut txn: Transaction, range: &Scan, revert: Revert) -> TxnRe
     Ok(done)
 }
 
-/// Gives each key of `range` that existed at `time`, and does not exist now, its value of that time.
-/// Passes these keys to `visit`. Each page of keys is one transaction, so a repeated call resumes.
+/// Gives each key of `range` that existed at `time`, and whose last change is a deletion up to `until`,
+/// its value of that time. A key keeps its last TTL, and one that has expired stays away. Passes these
+/// keys to `visit`. Each page of keys is one transaction, so a repeated call resumes.
 ///
 /// # Errors
 /// Same as [`PastRead::begin`] and [`Transaction::commit`].
 pub async fn bring_back(
     client: &TxnClient,
     range: &Scan,
-    time: Timestamp,
+    (time, until): (Timestamp, Timestamp),
     is_dry_run: bool,
     mut visit: impl FnMut(Bytes),
 ) -> TxnResult<()> {
@@ -188,7 +206,7 @@ pub async fn bring_back(
     let snapshot = client.snapshot(time);
     let mut pages = snapshot.pages(range.clone())?;
     while let Some(page) = pages.next_items().await? {
-        let attempt = |txn| try_bring_back(txn, &page, is_dry_run);
+        let attempt = |txn| try_bring_back(txn, &page, (time, until), is_dry_run);
         let keys = client.retry_conflicts(Locking::Never, attempt).await?;
         keys.into_iter().for_each(&mut visit);
     }
@@ -198,24 +216,34 @@ pub async fn bring_back(
 async fn try_bring_back(
     mut txn: Transaction,
     page: &[Item],
+    (time, until): (Timestamp, Timestamp),
     is_dry_run: bool,
 ) -> TxnResult<Vec<Bytes>> {
-    let keys = Vec::from_iter(page.iter().map(|item| item.key.clone()));
-    let now = txn.start_timestamp();
-    let mut wanted = Vec::from_iter(
-        page.iter()
-            .map(|old| Some(old).filter(|old| is_unexpired(old, now) && !is_lock(old))),
-    );
-    let exists = |index: usize, _| {
-        wanted[index] = None;
+    let (client, now) = (txn.snapshot.client.clone(), txn.start_timestamp());
+    let range = Scan::range(&page[0].key, successor(&page[page.len() - 1].key));
+    // The deleted keys by their index, each with the expiry time of its last put since `time`.
+    let mut deleted = BTreeMap::<usize, Option<u64>>::new();
+    let visit = |change: &FeedChange, newest: &FeedChange| {
+        let key = client.api.user_key(&change.key);
+        if newest.value.is_none()
+            && newest.commit_ts <= until.version()
+            && let Ok(index) = page.binary_search_by(|old| old.key.cmp(&key))
+        {
+            let expiry = deleted.entry(index).or_default();
+            *expiry = expiry.or(change.value.as_ref().map(|_| change.expires_at_ms));
+        }
         Ok(())
     };
-    txn.snapshot.visit_items(&keys, exists).await?;
+    visit_changes(&client, &range, time, now, visit).await?;
     let mut written = Vec::new();
-    for old in wanted.into_iter().flatten() {
-        txn.put_until(&old.key, old.value.clone(), old.expires_at_ms)
-            .await?;
-        written.push(Bytes::copy_from_slice(&old.key));
+    for (index, expiry) in deleted {
+        let old = &page[index];
+        let expires_at_ms = expiry.unwrap_or(old.expires_at_ms);
+        if is_unexpired(expires_at_ms, now) && !is_lock(old) {
+            txn.put_until(&old.key, old.value.clone(), expires_at_ms)
+                .await?;
+            written.push(Bytes::copy_from_slice(&old.key));
+        }
     }
     if !is_dry_run {
         txn.commit().await?;
@@ -223,8 +251,8 @@ async fn try_bring_back(
     Ok(written)
 }
 
-fn is_unexpired(item: &Item, now: Timestamp) -> bool {
-    !(1..=now.physical as u64).contains(&item.expires_at_ms)
+fn is_unexpired(expires_at_ms: u64, now: Timestamp) -> bool {
+    !(1..=now.physical as u64).contains(&expires_at_ms)
 }
 
 /// Writing a lock would revive an old token, and deleting one would evict its holder.

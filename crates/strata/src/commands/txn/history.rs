@@ -120,6 +120,7 @@ impl Report {
             "first key"
         };
         let mut lines = vec![match rows.is_empty() {
+            true if page.next.is_some() => "no such changes on this page".into(),
             true => "no changes".into(),
             false => output::table(&["date", "timestamp", "puts", "deletions", detail], &rows),
         }];
@@ -141,7 +142,7 @@ impl Report {
             first.and_then(|first| self.revert(first).zip(self.undo(first)))
         {
             lines.push(format!(
-                "to revert only the top entry (choose another with --at TIMESTAMP), run:\n  {revert}\n\
+                "to revert only these keys of the top entry (choose another with --at TIMESTAMP), run:\n  {revert}\n\
                  to undo it and all later changes, run:\n  {undo}"
             ));
         }

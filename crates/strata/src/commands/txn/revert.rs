@@ -57,6 +57,7 @@ impl Listed {
 #[derive(Default)]
 struct Done {
     restored: Listed,
+    overwritten: Listed,
     superseded: Listed,
     locks: Listed,
     commit: Option<(Timestamp, u64)>,
@@ -65,11 +66,6 @@ struct Done {
 impl Done {
     fn lines(&self, args: &UndoArgs) -> Vec<String> {
         let hex = args.scope.hex;
-        let fate = if args.overwrite {
-            "discard the later change of"
-        } else {
-            "leave, because it has changed since:"
-        };
         [
             self.restored.lines(
                 if args.only_deleted {
@@ -79,7 +75,9 @@ impl Done {
                 },
                 hex,
             ),
-            self.superseded.lines(fate, hex),
+            self.overwritten.lines("discard the later change of", hex),
+            self.superseded
+                .lines("leave, because it has changed since:", hex),
             self.locks.lines("leave the lock", hex),
         ]
         .concat()
@@ -106,23 +104,28 @@ pub async fn run(global: &Global, args: &UndoArgs) -> Outcome {
         args.commit.or(args.to).expect("one is required"),
     );
     let time = connect::time_of(global, moment).await?;
-    let time = time.resolve(client.timestamp().await?);
-    if asks {
-        let planned = change(&connection, args, &range, time, true).await?;
-        if planned.restored.count > 0 {
-            output::note(&planned.lines(args).join("\n"));
-            confirm::require(
-                false,
-                &format!("restore {}", output::count(planned.restored.count, "key")),
-            )?;
+    // Whatever the application does after this moment stays, because the user has not seen it.
+    let now = client.timestamp().await?;
+    let period = (time.resolve(now), now);
+    let mut done = Done::default();
+    if asks || args.dry_run {
+        done = change(&connection, args, &range, period, true).await?;
+    }
+    if asks && done.restored.count > 0 {
+        output::note(&done.lines(args).join("\n"));
+        confirm::require(
+            false,
+            &format!("restore {}", output::count(done.restored.count, "key")),
+        )?;
+    }
+    if !args.dry_run && (!asks || done.restored.count > 0) {
+        if args.only_deleted {
+            // An age such as `-10m` would mean a later time in the next run.
+            let version = printed_version(client, period.0.version()).await;
+            output::note(&format!("to repeat or resume this, use --to {version}"));
         }
+        done = change(&connection, args, &range, period, false).await?;
     }
-    if args.only_deleted && !args.dry_run {
-        // An age such as `-10m` would mean a later time in the next run.
-        let version = printed_version(client, time.version()).await;
-        output::note(&format!("to repeat or resume this, use --to {version}"));
-    }
-    let done = change(&connection, args, &range, time, args.dry_run).await?;
     let mut back = None;
     if let Some((commit, transaction)) = done.commit {
         let version = printed_version(client, commit.version()).await;
@@ -132,6 +135,7 @@ pub async fn run(global: &Global, args: &UndoArgs) -> Outcome {
     let json = json!({
         "dry_run": args.dry_run,
         "restored": done.restored.json(hex),
+        "overwritten": done.overwritten.json(hex),
         "changed_since": done.superseded.json(hex),
         "locks": done.locks.json(hex),
         "undo": back,
@@ -164,13 +168,13 @@ async fn change(
     connection: &Connection<'_>,
     args: &UndoArgs,
     range: &Scan,
-    time: Timestamp,
+    (time, now): (Timestamp, Timestamp),
     is_dry_run: bool,
 ) -> Result<Done, Failure> {
     let (client, mut done) = (connection.txn(), Done::default());
     let result = async {
         if args.only_deleted {
-            return bring_back(client, range, time, is_dry_run, |key| {
+            return bring_back(client, range, (time, now), is_dry_run, |key| {
                 done.restored.push(key)
             })
             .await;
@@ -178,18 +182,21 @@ async fn change(
         let options = Revert {
             commit: time,
             transaction: args.transaction,
-            overwrites: args.overwrite,
+            overwrites_until: if args.overwrite { now } else { time },
             is_dry_run,
         };
         let Reverted {
             keys,
+            overwritten,
             superseded,
             locks,
             commit,
         } = revert(client, range, options).await?;
-        let [restored, superseded, locks] = [keys, superseded, locks].map(Listed::of);
+        let [restored, overwritten, superseded, locks] =
+            [keys, overwritten, superseded, locks].map(Listed::of);
         done = Done {
             restored,
+            overwritten,
             superseded,
             locks,
             commit,
@@ -198,5 +205,8 @@ async fn change(
     };
     let result = result.await;
     client.flush().await;
+    if result.is_err() && !is_dry_run && done.restored.count > 0 {
+        output::note(&done.lines(args).join("\n"));
+    }
     connection.explain(result).await.map(|()| done)
 }

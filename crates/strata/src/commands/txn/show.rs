@@ -57,7 +57,7 @@ pub async fn run(global: &Global, space: Space<'_>, args: &ShowArgs) -> Outcome 
             "before": value(0),
             "after": value(1),
             "now": value(2),
-            "changed_since": one.is_superseded,
+            "changed_since": one.latest > commit,
             "transaction": one.transaction.to_string(),
         })
     });
@@ -69,7 +69,7 @@ pub async fn run(global: &Global, space: Space<'_>, args: &ShowArgs) -> Outcome 
                 .map_or("(none)".into(), |value| shown(value, hex))
         };
         let cells = rows().map(|(one, row)| {
-            let now = if one.is_superseded {
+            let now = if one.latest > commit {
                 cell(&row[2])
             } else {
                 "(unchanged)".into()

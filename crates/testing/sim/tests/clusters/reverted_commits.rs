@@ -2,11 +2,14 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::future::{join, join_all};
 use strata_client::internal::revert::{Revert, bring_back, changed_keys, revert};
+use strata_client::txn::{Conditional, Write};
 use strata_client::{Scan, Timestamp, TxnClient, TxnError};
 use strata_sim::Cluster;
 
+use crate::common::SECOND;
 use crate::common::feed::{OWN, calm};
 
 fn start(seed: u64) -> Cluster {
@@ -20,7 +23,7 @@ async fn write(client: &TxnClient, names: &str, value: Option<&'static str>) -> 
         .chars()
         .map(|name| (format!("{OWN}{name}").into(), value.map(Into::into)));
     match client.write_if(&[], &Vec::from_iter(writes)).await.unwrap() {
-        strata_client::txn::Conditional::Committed(ts) => ts,
+        Conditional::Committed(ts) => ts,
         failed => panic!("{failed:?}"),
     }
 }
@@ -38,7 +41,7 @@ fn alone(commit: Timestamp, transaction: Option<u64>) -> Revert {
     Revert {
         commit,
         transaction,
-        overwrites: false,
+        overwrites_until: commit,
         is_dry_run: false,
     }
 }
@@ -57,7 +60,7 @@ fn concurrent_write_survives_a_revert_and_a_recovery() {
                     0 => revert(&client, &range, alone(mistake, None))
                         .await
                         .map(drop),
-                    _ => bring_back(&client, &range, good, false, drop).await,
+                    _ => bring_back(&client, &range, (good, mistake), false, drop).await,
                 }
             };
             let application = async {
@@ -69,6 +72,36 @@ fn concurrent_write_survives_a_revert_and_a_recovery() {
         });
         assert_eq!(found, "12", "at step {step}");
     }
+}
+
+#[test]
+fn recovery_spares_expired_keys_and_unseen_deletions() {
+    let mut cluster = start(2);
+    let (client, backend) = cluster.feed_client();
+    let found = cluster.run_client(async move {
+        let key = |name| Bytes::from(format!("{OWN}{name}"));
+        let put = |name: &'static str, seconds| {
+            Write::Put(key(name), name.into(), Some(SECOND * seconds))
+        };
+        client
+            .write(&[], &[put("a", 900), put("b", 2), put("c", 900)])
+            .await
+            .unwrap();
+        let time = client.timestamp().await.unwrap();
+        let renewals = [
+            Write::Touch(key("a"), SECOND),
+            Write::Touch(key("b"), SECOND * 900),
+        ];
+        client.write(&[], &renewals).await.unwrap();
+        backend.sleep(SECOND * 3).await;
+        let seen = write(&client, "b", None).await;
+        write(&client, "c", None).await;
+        bring_back(&client, &Scan::prefix(OWN), (time, seen), false, drop)
+            .await
+            .unwrap();
+        values(&client).await
+    });
+    assert_eq!(found, "b");
 }
 
 #[test]
