@@ -33,15 +33,13 @@ pub(crate) fn is_exposed(address: SocketAddr) -> bool {
     !address.ip().to_canonical().is_loopback()
 }
 
-/// Checks a node that listens beyond loopback.
+/// Checks a node that is about to create a cluster, and listens beyond loopback.
 ///
 /// # Errors
 /// The node would create a cluster that is open to anyone, and the operator has not asked for that.
 pub(crate) fn check_exposed(options: &NodeOptions) -> Result<(), NodeError> {
-    let creates_cluster =
-        options.join.is_empty() && strata_storage::rebuild::is_unused(&options.data_dir);
     let is_intended = options.config.security.insecure == Switch::On;
-    if !creates_cluster || is_intended || begins_closed(&options.config) {
+    if is_intended || begins_closed(&options.config) {
         return Ok(());
     }
     Err(NodeError::Usage(format!(

@@ -129,7 +129,10 @@ async fn open_and_serve(
     }
     let listener = bind(&options.addr).await?;
     let is_exposed = listener.local_addr().map_or(true, closed::is_exposed);
-    if is_exposed {
+    if is_exposed
+        && options.join.is_empty()
+        && strata_storage::rebuild::is_unused(&options.data_dir)
+    {
         closed::check_exposed(&options)?;
     }
     // The settings, certificates and address are usable, so `systemctl start` may succeed. It must
@@ -151,7 +154,7 @@ async fn open_and_serve(
         let join = |ident: Option<&_>, known: &_| {
             runtime.block_on(join::join(&joiner, &listener, (ident, known), interrupted))
         };
-        (open::open(&same, small_disk, join), listener)
+        (open::open(&same, small_disk, is_exposed, join), listener)
     })
     .await
     .map_err(|error| NodeError::Refused(format!("failed to open the data directory: {error}")))?;

@@ -103,6 +103,7 @@ pub(crate) fn with_way_back(refusal: &str, data_dir: &Path) -> NodeError {
 pub(crate) fn open(
     options: &NodeOptions,
     small_disk_bytes: Option<u64>,
+    is_exposed: bool,
     join: impl FnOnce(Option<&StoreIdent>, &ClusterDecisions) -> Result<Option<Joined>, NodeError>,
 ) -> Result<Opened<DiskEngine>, NodeError> {
     let refuse = |error: &dyn std::fmt::Display| NodeError::Refused(error.to_string());
@@ -124,6 +125,10 @@ pub(crate) fn open(
             write_decisions(dir.engines(), &decisions).map_err(NodeError::Refused)?;
         }
     } else if dir.ident().is_none() {
+        // A failed join leaves files behind, so the earlier check has taken the directory for a store.
+        if is_exposed {
+            crate::closed::check_exposed(options)?;
+        }
         let (ident, layout) = new_ident(options, &initial)?;
         dir.bootstrap(&ident, &layout)
             .map_err(|error| refuse(&error))?;
@@ -201,6 +206,11 @@ fn new_ident(
         ApiV1::Raw => BOOTSTRAPPED_RAW,
     };
     ident.began_closed = crate::closed::begins_closed(&options.config);
+    // An initial node that begins open, as one of 0.8.0 does, could come to lead region 1, and would
+    // then replace the first policy with an open one. With another ID, the nodes refuse each other.
+    if ident.began_closed {
+        ident.cluster_id = (!ident.cluster_id).max(1);
+    }
     Ok((ident, spec.layout()))
 }
 

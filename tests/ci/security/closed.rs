@@ -170,6 +170,20 @@ fn only_the_creation_of_an_open_cluster_on_a_network_needs_a_flag() {
         assert!(!cluster.spec(1).dir.exists());
         cluster.kill(1);
 
+        // An interrupted join leaves files behind, but no store.
+        let join = vec!["--join".to_owned(), cluster.address(2)];
+        let alone = std::mem::replace(&mut cluster.spec_mut(1).args, join);
+        cluster.start_node(1);
+        let engine = cluster.spec(1).dir.join("kv/CURRENT");
+        eventually_sync("the engine", || std::fs::metadata(&engine)).await;
+        cluster.kill(1);
+        cluster.spec_mut(1).args = alone;
+        cluster.start_node(1);
+        let ended =
+            eventually_sync("the refusal", || cluster.node(1).ended().ok_or("it runs")).await;
+        assert_eq!(ended.code(), Some(2));
+        cluster.kill(1);
+
         cluster.spec_mut(1).args.push("--insecure".to_owned());
         cluster.start_node(1);
         cluster.wait_caught_up(1).await;

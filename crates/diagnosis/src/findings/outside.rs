@@ -187,15 +187,17 @@ fn is_listed(own: &NodeView, node: &NodeView) -> bool {
 fn other_flags(advisor: &Advisor, node: &NodeView, model: &NodeView) -> Finding {
     let (id, address) = (node.store_id, &node.address);
     let differs = |name: &&&str| node.flags.get(**name) != model.flags.get(**name);
-    let names = match node.flags.is_empty() || model.flags.is_empty() {
-        true => "--cluster-token, --initial-cluster, --regions or --replicas".to_owned(),
-        false => Vec::from_iter(
-            BOOTSTRAP
-                .iter()
-                .filter(differs)
-                .map(|name| format!("--{name}")),
-        )
-        .join(" and "),
+    let names = Vec::from_iter(
+        BOOTSTRAP
+            .iter()
+            .filter(differs)
+            .map(|name| format!("--{name}")),
+    );
+    let names = match node.flags.is_empty() || model.flags.is_empty() || names.is_empty() {
+        true => {
+            "--cluster-token, --initial-cluster, --regions, --replicas or --insecure".to_owned()
+        }
+        false => names.join(" and "),
     };
     // The cause names the flags that differ, but not their values, which may include the cluster
     // token. `/readyz` shows this text to anyone.

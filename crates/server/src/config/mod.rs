@@ -154,6 +154,8 @@ impl Config {
             &mut self.security.ca_path,
             &mut self.security.cert_path,
             &mut self.security.key_path,
+            &mut self.security.public_cert_path,
+            &mut self.security.public_key_path,
         ];
         for path in paths.into_iter().filter(|path| !path.is_empty()) {
             *path = dir.join(&path).display().to_string();

@@ -7,6 +7,7 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::html;
 use strata_proto::stratapb::Role;
+use strata_server::config::Switch;
 use strata_server::token;
 
 use super::{Root, document, prose, response};
@@ -36,6 +37,9 @@ pub(in crate::http) async fn submit(
         let problem = "another site has sent this request";
         return page(&state, StatusCode::FORBIDDEN, problem);
     }
+    if !takes_tokens(&state) {
+        return page(&state, StatusCode::FORBIDDEN, "");
+    }
     let Some(secret) = form.strip_prefix(b"token=") else {
         return ([(SET_COOKIE, token::log_out())], Redirect::to("login")).into_response();
     };
@@ -54,12 +58,19 @@ pub(in crate::http) async fn submit(
     }
 }
 
-/// Access control implies TLS, so no form ever invites a token in plaintext.
+/// Returns whether a token can open this node's pages, and has certainly arrived over TLS.
+fn takes_tokens(state: &HttpState) -> bool {
+    let security = &state.config.security;
+    state.cluster.access().enabled
+        && !security.ca_path.is_empty()
+        && security.transition == Switch::Off
+}
+
 fn page(state: &HttpState, code: StatusCode, problem: &str) -> Response {
     let content = html! {
         h1 { "Log in" }
         @if !problem.is_empty() { p.state-bad role="alert" { (prose(problem)) } }
-        @if state.cluster.access().enabled {
+        @if takes_tokens(state) {
             p { (prose("Paste a token. An administrator gets one with `strata token create USER`.")) }
             form method="post" {
                 input name="token" type="password" aria-label="Token" required autofocus;
@@ -68,7 +79,7 @@ fn page(state: &HttpState, code: StatusCode, problem: &str) -> Response {
             }
             form #out method="post" {}
         } @else {
-            p { (prose("Tokens need TLS and access control, which `strata auth enable` turns on.")) }
+            p { (prose("Logins need a node that accepts only TLS, and access control, which `strata auth enable` turns on.")) }
         }
     };
     let body = html! { main { (content) } };
