@@ -49,10 +49,10 @@ const ARGUMENTS: &[(&str, &str)] = &[
         "keyspace delete,keyspace disable,keyspace enable,token create,user remove",
         "victim",
     ),
-    ("kv add,kv append,kv put,txn put", "private/known 1"),
+    ("kv add,kv append,kv put,txn add,txn put", "private/known 1"),
     ("kv cas", "private/known --absent --delete"),
     (
-        "kv delete,kv get,kv ttl,txn delete,txn get,txn history,txn watch,region find",
+        "kv delete,kv get,kv ttl,txn delete,txn get,txn history,txn ttl,txn watch,region find",
         "private/known",
     ),
     ("kv delete-range,txn delete-range", "private/ private0"),
@@ -66,6 +66,8 @@ const ARGUMENTS: &[(&str, &str)] = &[
     ("region remove-peer", "2 --from 1"),
     ("region split", "2 --key z"),
     ("token revoke", "0123456789abcdef"),
+    ("txn show", "1"),
+    ("txn touch", "private/known --ttl 1"),
     ("undo", "--to -1s --yes"),
     ("user grant,user revoke", "shop --prefix private/"),
 ];
