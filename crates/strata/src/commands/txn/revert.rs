@@ -111,6 +111,11 @@ pub async fn run(global: &Global, args: &UndoArgs) -> Outcome {
     if asks || args.dry_run {
         done = change(&connection, args, &range, period, true).await?;
     }
+    if !selection.prefix.is_empty() {
+        output::note(
+            "note: this covers only the selected keys, so it can restore part of a transaction",
+        );
+    }
     if asks && done.restored.count > 0 {
         output::note(&done.lines(args).join("\n"));
         confirm::require(
