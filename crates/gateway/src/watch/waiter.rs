@@ -35,6 +35,8 @@ const LINGERING_MAX: usize = 4096;
 /// How long after its deadline a request waits for its feed to come to rest. A routine round takes less,
 /// even if it waits for a frozen follower.
 const REST_TIME: Duration = Duration::from_secs(2);
+/// How long the stores get to report what was committed while a feed could not listen.
+const REPORT_TIME: Duration = Duration::from_millis(100);
 
 impl Feeds {
     /// Returns the feed of a range, once it has begun.
@@ -77,7 +79,22 @@ impl Feed {
 
     /// Waits until the deadline, and returns whether the feed is at rest then, or soon afterwards.
     async fn rests_after(&self, deadline: Instant) -> bool {
-        self.environment().sleep_until(deadline).await;
+        let environment = self.environment();
+        environment.sleep_until(deadline).await;
+        if !self.comes_to_rest().await {
+            return false;
+        }
+        if environment.now() <= deadline + REPORT_TIME {
+            return true;
+        }
+        // A round was slow, or this node was frozen. The feed rests now, but the reports of the
+        // commits of that time are still on their way.
+        environment.sleep(REPORT_TIME).await;
+        self.comes_to_rest().await
+    }
+
+    /// Returns whether the feed is at rest within [`REST_TIME`].
+    async fn comes_to_rest(&self) -> bool {
         let mut flag = self.is_at_rest.clone();
         let rests = self
             .environment()
