@@ -81,8 +81,26 @@ fn restart(cluster: &mut Cluster, id: u64, level: u64) -> usize {
         !is_up
     });
     assert!(has_exited);
-    wait(cluster, |cluster| cluster.why_unconverged().is_none());
+    wait(cluster, |cluster| cluster.store(id).is_up());
+    for region in Vec::from_iter(cluster.regions().iter().map(|region| region.id)) {
+        wait_for_replicas(cluster, region);
+    }
     led
+}
+
+/// Waits until each replica of a region has applied the entries that its leader has now. Beside a
+/// writer, they may never be equal, because a follower learns of a commit with the next entry.
+fn wait_for_replicas(cluster: &mut Cluster, region: u64) {
+    wait(cluster, |cluster| cluster.leader_of(region).is_some());
+    let leader = cluster.store(cluster.leader_of(region).unwrap());
+    let last = leader.entry(region).unwrap().view.numbers().last;
+    wait(cluster, |cluster| {
+        cluster.current_region(region).peers.iter().all(|peer| {
+            let store = cluster.store(peer.store_id);
+            let applied = store.entry(region).map(|it| it.view.numbers().applied);
+            store.is_wiped() || applied >= Some(last)
+        })
+    });
 }
 
 #[test]

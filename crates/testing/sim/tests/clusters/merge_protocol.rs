@@ -124,8 +124,10 @@ fn crash_rule_source_goes_with_target_holds_when_a_store_misses_absorb() {
 
 #[test]
 fn crash_rule_source_goes_with_target_holds_when_the_install_is_interrupted() {
-    for (seed, split_key) in [(0, None), (5, None), (0, Some("k3")), (5, Some("k3"))] {
-        traps::store_misses_absorb(seed, split_key, CatchUp::InterruptedSnapshot).unwrap();
+    for split_key in [None, Some("k3")] {
+        let run = |seed| traps::store_misses_absorb(seed, split_key, CatchUp::InterruptedSnapshot);
+        let survived = Vec::from_iter((0..=5).map(|seed| run(seed).unwrap()));
+        assert!(survived.contains(&false), "{survived:?}");
     }
 }
 

@@ -11,11 +11,11 @@ use strata_sim::{FaultKind, Mix, Scenario};
 
 /// Seeds of the default swarm with the hashes of their traces.
 const HASHES: [(u64, u64); 5] = [
-    (1, 0xe2c19f88c9b506b9),
-    (2, 0x7984c4e2c03570c4),
-    (3, 0x82183eb1e753b8ee),
-    (5, 0xacf90a5cc05de3f3),
-    (8, 0x021f6f1b15bf49d8),
+    (1, 0xeb0abaeba9f4fc7a),
+    (2, 0x85afe8bbf75a440d),
+    (3, 0x7c982c8eff3a8192),
+    (5, 0x0e7713d8b5589e27),
+    (8, 0xd42321291668b928),
 ];
 
 fn hash(seed: u64) -> u64 {

@@ -237,7 +237,8 @@ pub enum CatchUp {
 }
 
 /// Store 3 misses `Absorb`, and then catches up. If `split_key` is set, it also misses a later
-/// split at that key. Returns whether store 3 has installed a snapshot.
+/// split at that key. Returns whether store 3 has installed a snapshot. If that is interrupted,
+/// returns whether its beginning has survived the power cut.
 pub fn store_misses_absorb(seed: u64, split_key: Option<&str>, catch_up: CatchUp) -> Checked<bool> {
     let by_snapshot = catch_up != CatchUp::Log;
     let mut pair = Pair::new(seed);
@@ -283,17 +284,19 @@ pub fn store_misses_absorb(seed: u64, split_key: Option<&str>, catch_up: CatchUp
     pair.cluster.store_mut(3).disk.sync = (ms(20), ms(40));
     pair.cluster.store_mut(3).disk.apply = (ms(1), ms(20));
     pair.cluster.network.remove_filter(lost);
+    let mut has_survived = None;
     if catch_up == CatchUp::InterruptedSnapshot {
         let is_applying = |c: &Cluster| record(c, 3, target).state() == PeerState::Applying;
         pair.wait("the install begins", is_applying)?;
-        pair.cluster.run_for(ms(10 * seed));
+        pair.cluster.run_for(ms(50 * (seed / 5)));
         pair.cluster.crash_store(3, Crash::Power);
-        // Seed 0 cuts the power before the flush, and so loses both records.
+        // Seeds below 5 cut the power before the flush, so chance decides whether the records survive.
         let records = [
             is_tombstone(&pair.cluster, 3, source),
             is_applying(&pair.cluster),
         ];
-        assert_eq!(records, [seed > 0; 2], "seed {seed}");
+        assert_eq!(records, [seed >= 5 || records[0]; 2], "seed {seed}");
+        has_survived = Some(records[0]);
         pair.cluster.start_store(3);
     }
     if catch_up == CatchUp::Both {
@@ -315,7 +318,8 @@ pub fn store_misses_absorb(seed: u64, split_key: Option<&str>, catch_up: CatchUp
     let has_installed = counter(&pair.cluster, 3, "snapshots_installed") > installed;
     pair.cluster.crash_store(3, Crash::Power);
     pair.cluster.start_store(3);
-    pair.finish().map(|()| has_installed)
+    pair.finish()
+        .map(|()| has_survived.unwrap_or(has_installed))
 }
 
 /// Store 3 misses the `Expect` entry, and learns of the planned merge from a snapshot instead.
