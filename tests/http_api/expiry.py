@@ -6,6 +6,7 @@ from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from typing import Any
 
 from support import Client, equal, eventually
 
@@ -39,7 +40,7 @@ def test_each_write_sets_keeps_or_removes_the_ttl(api: Client) -> None:
         add=[{"key": c, "by": 1, "ttl": 3 * DAY}, {"key": d, "by": 1}],
     )
     equal(days(api), {"a": 1, "b": 2, "c": 3, "d": None})
-    assert int(header(api, f"txn/{a}")) > DAY / 2
+    assert int(header(api, f"txn/{a}") or 0) > DAY / 2
     equal([header(api, f"txn/{d}"), header(api, f"txn/{d}?with_ttl=true")], [None, "0"])
     equal(["ttl" in item for item in api.txn(get=[a, d])["items"]], [True, False])
     written = api.txn(
@@ -73,7 +74,7 @@ def test_stock_is_sold_exactly_and_a_receipt_counts_once(api: Client) -> None:
     stock, sold = api.prefix + "stock", api.prefix + "sold"
     api.put(stock, b"12")
 
-    def buy(order: int) -> object:
+    def buy(order: int) -> Any:
         receipt = f"{api.prefix}order/{order}"
         node = replace(api, urls=[api.urls[order % len(api.urls)]])
         request = {

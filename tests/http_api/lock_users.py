@@ -10,7 +10,9 @@ def test_prefix_grant_covers_the_queue_and_hides_other_locks(api: Client) -> Non
     alice, bob = user(api, "alice"), user(api, "bob")
     token = alice.expect(200, "POST", f"lock/{key}", {"owner": "a", "ttl": 900}).body["token"]
     bob.expect("denied", "POST", f"lock/{key}", {"owner": "b", "ttl": 900, "wait": 60})
-    equal([holders(alice, key), holders(bob, key)], [{key: None}, {}])
+    equal(holders(alice, key), {key: None})
+    bob.expect("denied", "GET", f"lock?prefix={key}")
+    equal(key in holders(bob, ""), False)
     with waiting(alice, key, "b") as response:
         alice.expect(204, "DELETE", f"lock/{key}?token={token}")
         equal(response().outcome, 200)

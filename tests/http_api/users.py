@@ -48,10 +48,7 @@ def test_concurrent_users_have_only_their_own_grants(api: Client) -> None:
             for _ in range(2):
                 use_every_route(user(api, name, name if in_keyspace else None), f"{name}/{key}")
                 for method, target, body in routes(key):
-                    if not in_keyspace and target.startswith(("txn?", "kv?")):
-                        equal(outsider.get(target)["items"], [])
-                    else:
-                        outsider.expect("denied", method, target, body)
+                    outsider.expect("denied", method, target, body)
         checks = [{"key": key, "version": None}]
         outsider.txn("denied", check=checks, put=[put(f"{name}/{key}", 1)])
         for route in ("txn", "kv"):

@@ -232,12 +232,12 @@ async fn txn_import_resumes_and_warns_about_titles_and_totals() {
     };
     // The export needs more than one page.
     let rows = String::from_iter((0..100).map(|number| format!("k{number:02}\tv\n")));
-    std::fs::write(&file, format!("{rows}last\tv\t60\n")).unwrap();
+    std::fs::write(&file, format!("{rows}last\n")).unwrap();
     assert!(
         import("txn")
             .expect(3)
             .stderr
-            .contains("line 101: it has a TTL")
+            .contains("line 101: 1 column")
     );
     let rows = format!("{rows}last\tv\n");
     std::fs::write(&file, &rows).unwrap();

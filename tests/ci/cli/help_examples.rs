@@ -13,6 +13,10 @@ const PREPARATION: &[&str] = &[
     "strata keyspace create shop",
     "strata user add billing",
     "strata user add reports",
+    "strata user add shop",
+    "strata user add support --role viewer",
+    "strata txn put stock 9",
+    "strata txn put login/7f3a ann",
     "strata kv put counter 1",
     "strata kv put picture png",
     "strata txn put picture png",
@@ -46,6 +50,9 @@ const EXCLUDED: &[&[&str]] = &[
     // These refer to something that another program has left behind.
     &[
         "txn abort",
+        "txn show",
+        "undo --commit",
+        "token revoke",
         "region merge",
         "backup release",
         "backup abandon",

@@ -63,7 +63,7 @@ async fn node_joins_once_its_bad_certificate_is_replaced() {
     }
     let recipe = Recipe::new(&[]);
     recipe.issue(&[]);
-    let mut cluster = recipe.start(1);
+    let mut cluster = recipe.start_open(1);
     cluster.wait_ready().await;
     recipe.issue(&[
         ("serverAuth,clientAuth", "serverAuth"),

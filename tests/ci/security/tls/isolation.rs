@@ -12,7 +12,7 @@ use super::recipe::Recipe;
 #[tokio::test(flavor = "multi_thread")]
 async fn following_the_security_guide_isolates_two_applications_without_downtime() {
     let recipe = Recipe::from_guide();
-    let mut cluster = recipe.start(3);
+    let mut cluster = recipe.start_open(3);
     cluster.wait_ready().await;
     cluster.wait_bootstrapped().await;
     let endpoints = cluster.endpoints_flag();

@@ -103,8 +103,18 @@ impl Recipe {
 
     /// Starts nodes with these certificates, without waiting for them.
     pub fn start(&self, nodes: u64) -> Cluster {
+        self.start_with(nodes, "off")
+    }
+
+    /// The same without access control, like a cluster that has just moved to TLS.
+    pub fn start_open(&self, nodes: u64) -> Cluster {
+        self.start_with(nodes, "on")
+    }
+
+    fn start_with(&self, nodes: u64, insecure: &str) -> Cluster {
         let mut cluster = Cluster::prepare(ClusterOptions {
             nodes,
+            environment: vec![("STRATA_SECURITY_INSECURE".into(), insecure.into())],
             ..ClusterOptions::default()
         });
         for id in cluster.ids() {
