@@ -13,6 +13,7 @@ pub use crate::txn::client::with_backend;
 pub use crate::txn::lease::expired_lock;
 pub use crate::txn::lease_list::{LockList, delete_expired_lock, list_locks};
 pub use crate::txn::lease_queue::LockWaiter;
+pub use crate::txn::lease_watch::watch_lock;
 pub use crate::txn::watch::{WatchLimits, watch_within};
 
 /// The interface through which the simulator runs transactions.

@@ -139,6 +139,7 @@ async fn waiter_leaves_the_queue_before_a_signal_kills_it() {
         let waiter = command.args([
             "--endpoints",
             &cluster.endpoints_flag(),
+            "--timeout=120",
             "lock",
             "job",
             "--",
@@ -156,6 +157,18 @@ async fn waiter_leaves_the_queue_before_a_signal_kills_it() {
         assert_eq!(waiters(), 0, "after {signal}");
     }
     holder.kill();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn command_ends_when_its_lock_is_deleted_long_before_a_renewal() {
+    let cluster = one_node().await;
+    // The first renewal is due after ten minutes.
+    let mut holder = lock(&cluster, "job --ttl 1h", HOLD);
+    let script = Script::started(&mut holder);
+    start(&cluster, "txn delete job", &[]).wait().expect(0);
+    script.ended().await;
+    let stderr = holder.wait().expect(3).stderr;
+    assert!(stderr.contains("lost the lock, and stopped"), "{stderr}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -8,6 +8,10 @@
 //! The queue only decides who tries next. The lock's own key alone excludes a second holder, so a lost or
 //! stale place costs order or time, but never safety. Callers that do not wait ignore the queue, as do older
 //! releases. Nobody grants the lock to a waiter: it acquires the lock itself, so one that is gone never does.
+//!
+//! If each handover woke all waiters, emptying a queue would take quadratic work. So only the first few
+//! watch the lock. Each of the others watches a place ahead of it, whose deletion moves it up. The waiters
+//! ahead may all be dead, so the last one watches the lock too.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -26,13 +30,16 @@ const PLACES: usize = 100;
 /// A new waiter chooses among this many free places of the queue. If all took the first free one,
 /// waiters that arrive together would write the same key, and conflict.
 const PLACES_TRIED: usize = 16;
+/// The number of waiters at the front of a queue, which watch the lock. While a further one is woken,
+/// they can pass it on without a pause.
+const FRONT: usize = 8;
 /// How long a waiter's place in a lock's queue lasts. The waiter renews it after half of that time.
 const PLACE_TTL: Duration = Duration::from_secs(60);
 /// The first waiter in a lock's queue may have died. If it leaves the lock free for this long, a
 /// later waiter may take the lock instead.
 const PATIENCE: Duration = Duration::from_secs(1);
 /// Before a waiter skips an unresponsive first waiter, it waits this much longer for each waiter
-/// that is ahead of it. Otherwise, all would try at once, and the order of the queue would be lost.
+/// ahead of it, up to [`FRONT`]. Otherwise, all would try at once, and the order would be lost.
 const PATIENCE_STEP: Duration = Duration::from_millis(25);
 /// If a lock has changed its holder within this time, it will probably do so again soon. Its
 /// waiters then poll it, which is cheaper than starting a watch.
@@ -44,7 +51,7 @@ const TURN_TIME_MIN: Duration = Duration::from_millis(4);
 /// If a waiter cannot watch the lock's key, it checks the lock again after this long.
 const UNWATCHED_PAUSE: Duration = Duration::from_millis(500);
 /// A waiter checks the lock at least this often, because a watch can stall and the cluster's time
-/// can jump. Waiters that find the queue full check only at this interval.
+/// can jump. Waiters that find the queue full watch nothing, and back off to this interval.
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 
 /// The settings of [`TxnClient::acquire_lock_with`].
@@ -94,7 +101,7 @@ impl TxnClient {
                 Err(LockError::Held { .. }) if !waiter.is_over() => {}
                 result => return result,
             }
-            waiter.pause(|since| waiter.watch(since)).await;
+            waiter.pause(|key, since| waiter.watch(key, since)).await;
         }
     }
 }
@@ -105,6 +112,7 @@ pub struct LockWaiter<'a> {
     client: &'a TxnClient,
     change: Change<'a>,
     owner: &'a str,
+    began: Duration,
     deadline: Duration,
     /// Whether the latest attempt to acquire the lock began after the caller's deadline, and so was
     /// the last.
@@ -132,6 +140,8 @@ struct Sight {
     /// How many waiters are ahead of the caller in the lock's queue, or `None` if the queue is
     /// full.
     rank: Option<u32>,
+    /// The place to watch instead of the lock.
+    predecessor: Option<Bytes>,
 }
 
 enum Step {
@@ -163,6 +173,7 @@ impl<'a> LockWaiter<'a> {
             client,
             change,
             owner,
+            began: now,
             deadline: now.saturating_add(options.wait),
             is_over: false,
             ticket: None,
@@ -228,7 +239,8 @@ impl<'a> LockWaiter<'a> {
     fn patience(&self, first: u64, rank: u32) -> Duration {
         let since = self.free_since.filter(|(ticket, _)| *ticket == first);
         let waited = since.map(|(_, since)| self.client.backend().now().saturating_sub(since));
-        (PATIENCE + PATIENCE_STEP * rank).saturating_sub(waited.unwrap_or_default())
+        let patience = PATIENCE + PATIENCE_STEP * rank.min(FRONT as u32);
+        patience.saturating_sub(waited.unwrap_or_default())
     }
 
     async fn try_step(&self, mut txn: Transaction, ticket: u64) -> TxnResult<Step> {
@@ -246,8 +258,11 @@ impl<'a> LockWaiter<'a> {
         let own = queue.take(self.owner);
         let ticket = ticket.min(own.as_ref().map_or(ticket, |(_, place)| place.token));
         let mut ahead = queue.live;
+        let is_last = ahead.last().is_none_or(|(_, place)| place.token < ticket);
         ahead.retain(|(_, place)| place.token < ticket);
         let rank = ahead.len() as u32;
+        let predecessor = ahead.len().checked_sub(FRONT).filter(|_| !is_last);
+        let predecessor = predecessor.map(|index| ahead[index].0.clone());
         let is_free = holder.is_none();
         let blocker = match (holder, ahead.first()) {
             (Some(holder), _) => holder,
@@ -302,35 +317,41 @@ impl<'a> LockWaiter<'a> {
             is_free,
             ticket,
             rank: fits.then_some(rank),
+            predecessor,
         }))
     }
 
-    /// Waits until the next attempt is due. `changed` must complete once the lock's key has changed after
+    /// Waits until the next attempt is due. `changed` must complete once the given key has changed after
     /// the given timestamp. It may also complete earlier.
-    pub async fn pause<F: Future>(&self, changed: impl FnOnce(Timestamp) -> F) {
+    pub async fn pause<F: Future>(&self, changed: impl FnOnce(Bytes, Timestamp) -> F) {
         let Some(seen) = &self.seen else { return };
         let backend = self.client.backend();
         let due = match seen.is_free {
-            true => self.patience(seen.blocker.token, seen.rank.unwrap_or(0)),
+            true => self.patience(seen.blocker.token, seen.rank.unwrap_or(FRONT as u32)),
             false => seen.blocker.expires_in(seen.at),
         };
         let now = backend.now();
         let left = self.deadline.saturating_sub(now);
         let limit = due.clamp(POLL_PAUSE_MIN, PAUSE_MAX).min(left);
         let quiet = now.saturating_sub(self.changed_at);
-        match seen.rank {
-            Some(rank) if quiet < BUSY_TIME => {
-                let pause = (quiet / 4).max(POLL_PAUSE_MIN) + TURN_TIME_MIN * rank;
-                backend.sleep(pause.min(limit)).await;
+        let watched = match (seen.rank, &seen.predecessor) {
+            (None, _) => {
+                let pause = now.saturating_sub(self.began).max(UNWATCHED_PAUSE);
+                return backend.sleep(pause.min(limit)).await;
             }
-            Some(_) => drop(select(pin!(changed(seen.at)), backend.sleep(limit)).await),
-            None => backend.sleep(PAUSE_MAX.min(left)).await,
-        }
+            (Some(rank), None) if quiet < BUSY_TIME => {
+                let pause = (quiet / 4).max(POLL_PAUSE_MIN) + TURN_TIME_MIN * rank;
+                return backend.sleep(pause.min(limit)).await;
+            }
+            (Some(_), None) => Bytes::copy_from_slice(self.change.key),
+            (Some(_), Some(place)) => place.clone(),
+        };
+        select(pin!(changed(watched, seen.at)), backend.sleep(limit)).await;
     }
 
-    /// Completes once the lock's key has changed after `since`, or after a pause if it cannot be watched.
-    pub async fn watch(&self, since: Timestamp) {
-        let (client, key) = (self.client, self.change.key);
+    /// Completes once `key` has changed after `since`, or after a pause if it cannot be watched.
+    pub async fn watch(&self, key: Bytes, since: Timestamp) {
+        let (client, key) = (self.client, &key[..]);
         let options = WatchOptions {
             since: Some(since),
             ..WatchOptions::default()

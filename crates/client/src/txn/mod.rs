@@ -30,6 +30,7 @@ mod keys;
 pub(crate) mod lease;
 pub(crate) mod lease_list;
 pub(crate) mod lease_queue;
+pub(crate) mod lease_watch;
 mod load;
 mod lock;
 pub(crate) mod moment;

@@ -104,11 +104,10 @@ async fn await_turn(
     mut waiter: LockWaiter<'_>,
     deadline: tokio::time::Instant,
 ) -> Result<u64> {
-    let changed = |since| async move {
+    let changed = |key: Bytes, since| async move {
         let watched = async {
             let after = client.history(since).await?.version(since);
-            call.changed(&only(&call.key), Wait { after, deadline })
-                .await
+            call.changed(&only(&key), Wait { after, deadline }).await
         };
         if !matches!(watched.await, Ok(true)) {
             sleep(POLL_PAUSE).await;

@@ -10,9 +10,10 @@ use nix::sys::prctl::set_child_subreaper;
 use nix::sys::signal::Signal;
 use nix::unistd::{getpgrp, tcgetpgrp};
 use strata_client::TxnClient;
-use strata_client::internal::LockWaiter;
+use strata_client::internal::{LockWaiter, watch_lock};
 use strata_client::txn::{LockError, LockOptions};
 use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::kv::space::Space;
@@ -27,6 +28,9 @@ use renewal::{RETRY_PAUSE, is_transient, renew_until_lost};
 /// If a signal interrupts `strata lock` while it waits for the lock, it spends at most this long on
 /// deleting its place in the lock's queue.
 const LEAVE_TIME: Duration = Duration::from_secs(5);
+/// It gives up sooner if the cluster does not respond within this time, or a tenth of a longer `--timeout`.
+/// A place that stays costs the next waiter no more.
+const RESPONSE_TIME: Duration = Duration::from_secs(1);
 
 pub async fn run(global: &Global, args: &LockArgs) -> Outcome {
     let key = text::key(global, &args.name, false)?;
@@ -41,7 +45,9 @@ pub async fn run(global: &Global, args: &LockArgs) -> Outcome {
         at: None,
     };
     let connection = space.connect(global).await?;
-    let (mut lease, stop) = acquire_unless_stopped(connection.txn(), &key, args).await?;
+    let response_time = RESPONSE_TIME.max(Duration::from_secs_f64(global.timeout / 10.0));
+    let (mut lease, stop) =
+        acquire_unless_stopped(connection.txn(), &key, args, response_time).await?;
     let supervised = supervise(&mut lease, stop, args).await;
     let release = lease.client.release_lock(&key, lease.token);
     // Wait for the release only until the TTL has passed, because the lock then expires by itself.
@@ -73,6 +79,7 @@ async fn acquire_unless_stopped<'a>(
     client: &'a TxnClient,
     key: &'a [u8],
     args: &LockArgs,
+    response_time: Duration,
 ) -> Result<(Lease<'a>, Stop), Failure> {
     let mut stop = Stop::new(Hangup::Stops)?;
     let ending = tokio::select! {
@@ -86,7 +93,9 @@ async fn acquire_unless_stopped<'a>(
     // in the background, so give that time to finish before exiting.
     let left = timeout(LEAVE_TIME, client.flush());
     tokio::select! {
+        biased;
         _ = left => {}
+        Err(_) | Ok(Err(_)) = timeout(response_time, client.timestamp()) => {}
         // A second Ctrl-C exits at once, without waiting until the waiter's key is deleted.
         () = stop.wait() => {}
     }
@@ -134,12 +143,14 @@ async fn supervise(
         job.extend(deadline_ms);
         Ok(())
     };
+    let doubts = Notify::new();
     let loss = tokio::select! {
         // If the lock is lost and the command ends at the same moment, report the loss, because the
         // command may have run without the lock.
         biased;
-        reason = renew_until_lost(&mut lease.sent, ttl, renew) => Some(reason),
+        reason = renew_until_lost(&mut lease.sent, ttl, &doubts, renew) => Some(reason),
         () = ended => None,
+        never = watch_lock(client, key, token, || doubts.notify_one()) => match never {},
     };
     job.stop();
     let report = job.finish(lease.sent + ttl + GUARD_TIME).await;
@@ -241,7 +252,7 @@ impl<'a> Lease<'a> {
                 output::note(&format!("waiting: {reason}"));
             }
             match is_held {
-                true => waiter.pause(|since| waiter.watch(since)).await,
+                true => waiter.pause(|key, since| waiter.watch(key, since)).await,
                 false => sleep(RETRY_PAUSE).await,
             }
         }

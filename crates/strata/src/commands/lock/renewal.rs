@@ -4,20 +4,22 @@ use std::time::Duration;
 
 use strata_client::txn::LockError;
 use strata_client::{Refusal, TxnError};
-use tokio::time::{Instant, sleep, sleep_until, timeout_at};
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, timeout_at};
 
 /// The pause between attempts to acquire or renew the lock.
 pub const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
-/// Calls `renew` after each sixth of `ttl`, and sets `sent` to the start of each successful call.
-/// Returns the reason once the lock is lost, or only a third of its TTL is left.
+/// Calls `renew` after each sixth of `ttl`, and at once if there are `doubts`. Sets `sent` to the start of
+/// each successful call. Returns the reason once the lock is lost, or only a third of its TTL is left.
 pub async fn renew_until_lost<F: Future<Output = Result<(), LockError>>>(
     sent: &mut Instant,
     ttl: Duration,
+    doubts: &Notify,
     mut renew: impl FnMut() -> F,
 ) -> String {
     loop {
-        sleep_until(*sent + ttl / 6).await;
+        let _ = timeout_at(*sent + ttl / 6, doubts.notified()).await;
         let attempts = async {
             loop {
                 let began = Instant::now();
@@ -71,7 +73,8 @@ mod tests {
                 }
             }
         };
-        let reason = renew_until_lost(&mut sent, Duration::from_millis(ttl_ms), renew).await;
+        let ttl = Duration::from_millis(ttl_ms);
+        let reason = renew_until_lost(&mut sent, ttl, &Notify::new(), renew).await;
         (calls, now_ms(), reason)
     }
 

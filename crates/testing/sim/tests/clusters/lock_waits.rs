@@ -2,12 +2,15 @@
 //! checks their safety under all faults.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::time::Duration;
 
 use futures::future::{join, join_all, select};
 use parking_lot::Mutex;
 use strata_client::internal::backend::Backend;
-use strata_client::internal::{delete_expired_lock, expired_lock, list_locks};
+use strata_client::internal::{
+    LockWaiter, delete_expired_lock, expired_lock, list_locks, watch_lock,
+};
 use strata_client::txn::{LockError, LockOptions};
 use strata_client::{Scan, TxnClient};
 use strata_mutator::by_tier;
@@ -37,6 +40,8 @@ struct Scene {
     clients: Vec<TxnClient>,
     clock: Arc<dyn Backend>,
     holds: Mutex<Vec<Hold>>,
+    /// How often a waiter has read the queue.
+    attempts: AtomicU32,
 }
 
 fn cluster(seed: u64) -> Cluster {
@@ -55,6 +60,7 @@ where
         clients: (0..clients).map(|_| cluster.feed_client().0).collect(),
         clock: cluster.feed_client().1,
         holds: Mutex::default(),
+        attempts: AtomicU32::new(0),
     });
     cluster.run_client(script(scene.clone()));
     let mut holds = std::mem::take(&mut *scene.holds.lock());
@@ -66,6 +72,23 @@ impl Scene {
     async fn acquire(&self, owner: usize, wait: Duration) -> Result<u64, LockError> {
         let (name, options) = (owner.to_string(), LockOptions::waiting(wait));
         (self.clients[owner].acquire_lock_with(KEY, &name, HOUR, &options)).await
+    }
+
+    /// Like [`Self::hold`], but counts the attempts.
+    async fn hold_counted(&self, owner: usize, delay: Duration, length: Duration) {
+        self.clock.sleep(delay).await;
+        let (client, name) = (&self.clients[owner], owner.to_string());
+        let options = LockOptions::waiting(HOUR);
+        let mut waiter = LockWaiter::new(client, KEY, &name, HOUR, &options).unwrap();
+        let token = loop {
+            self.attempts.fetch_add(1, Relaxed);
+            match waiter.attempt().await {
+                Ok(token) => break token,
+                Err(_) => waiter.pause(|key, since| waiter.watch(key, since)).await,
+            }
+        };
+        self.clock.sleep(length).await;
+        client.release_lock(KEY, token).await.unwrap();
     }
 
     /// Makes the client `owner` request the lock after `delay`, wait for it, hold it for `length`,
@@ -253,6 +276,86 @@ fn dead_waiters_cost_one_second_together_and_only_those_who_wait() {
     let waited = holds[0].acquired - holds[0].asked;
     assert!(waited > SECOND && waited < SECOND + PROMPT, "{waited:?}");
     assert!(gaps(&holds)[0] < PROMPT, "{holds:?}");
+}
+
+#[test]
+fn long_queue_costs_each_waiter_no_more_than_a_short_one() {
+    let attempts_each = |count: usize| {
+        let attempts = Arc::new(AtomicU32::new(0));
+        let total = attempts.clone();
+        run(&mut cluster(0), count, |scene| async move {
+            let length = |owner| if owner == 0 { 4 * SECOND } else { 100 * MS };
+            let hold = |owner| scene.hold_counted(owner, 35 * MS * owner as u32, length(owner));
+            join_all((0..count).map(hold)).await;
+            total.store(scene.attempts.load(Relaxed), Relaxed);
+        });
+        attempts.load(Relaxed) / count as u32
+    };
+    let (short, long) = (attempts_each(25), attempts_each(100));
+    println!("attempts of each waiter: {short} among 25, and {long} among 100");
+    assert!(long < short * 3 / 2, "{short}, {long}");
+}
+
+#[test]
+fn long_queue_passes_the_lock_on_in_order_and_without_a_pause() {
+    for length in [MS, 100 * MS] {
+        let holds = run(&mut cluster(1), 40, |scene| async move {
+            scene.queue_up(100 * MS, 5 * SECOND, length).await;
+        });
+        assert_eq!(owners(&holds), Vec::from_iter(0..40));
+        let gaps = gaps(&holds);
+        println!("on average: {:?}", gaps.iter().sum::<Duration>() / 39);
+        assert!(gaps.iter().all(|gap| *gap < PROMPT), "{gaps:?}");
+    }
+}
+
+#[test]
+fn many_dead_waiters_cost_little_more_than_one() {
+    // With 100, the queue is full, and the live waiter has no place.
+    for (dead, delay_max) in [(30, SECOND * 5 / 4), (100, SECOND * 7 / 4)] {
+        run(&mut cluster(0), dead + 2, |scene| async move {
+            let token = leave_dead_waiters(&scene, &Vec::from_iter(1..=dead)).await;
+            let release = async {
+                scene.clock.sleep(PROMPT).await;
+                scene.clients[0].release_lock(KEY, token).await.unwrap();
+                scene.clock.now()
+            };
+            let (released, acquired) = join(release, scene.acquire(dead + 1, HOUR)).await;
+            let waited = scene.clock.now() - released;
+            assert!(
+                acquired.is_ok() && waited < delay_max + PROMPT,
+                "{waited:?}"
+            );
+            assert_eq!(scene.keys().await, 1);
+        });
+    }
+}
+
+#[test]
+fn holder_doubts_its_lock_after_any_change_but_a_renewal() {
+    for (delay, value) in [(MS, None), (9 * SECOND, None), (9 * SECOND, Some("data"))] {
+        run(&mut cluster(0), 2, |scene| async move {
+            let (holder, doubts) = (&scene.clients[0], AtomicU32::new(0));
+            let token = scene.acquire(0, Duration::ZERO).await.unwrap();
+            let watch = watch_lock(holder, KEY, token, || {
+                doubts.fetch_add(1, Relaxed);
+            });
+            let meddle = async {
+                holder.renew_lock(KEY, token, HOUR).await.unwrap();
+                scene.clock.sleep(delay).await;
+                assert_eq!(doubts.load(Relaxed), 0);
+                let mut txn = scene.clients[1].begin().await.unwrap();
+                match value {
+                    Some(value) => txn.put(KEY, value).await.unwrap(),
+                    None => txn.delete(KEY).await.unwrap(),
+                }
+                txn.commit().await.unwrap();
+                scene.clock.sleep(2 * PROMPT).await;
+                assert_eq!(doubts.load(Relaxed), 1);
+            };
+            select(Box::pin(watch), Box::pin(meddle)).await;
+        });
+    }
 }
 
 #[test]
