@@ -73,15 +73,37 @@ impl Document {
         self.buffer.freeze()
     }
 
+    /// Returns the finished text, which many responses can share.
+    pub(crate) fn finish(self) -> Frozen {
+        Frozen {
+            length: self.len(),
+            is_packed: self.saved_bytes > 0,
+            text: self.freeze(),
+        }
+    }
+
     pub(crate) fn into_response(self, content_type: &'static str) -> Response {
-        let length = self.len();
-        let mut response = Response::new(match self.saved_bytes {
-            0 => self.freeze().into(),
-            _ => body(stream::iter([self.freeze()])),
+        self.finish().into_response(content_type)
+    }
+}
+
+/// A finished [`Document`]. Its memory is charged once, until its last clone is dropped.
+#[derive(Clone)]
+pub(crate) struct Frozen {
+    text: Bytes,
+    length: usize,
+    is_packed: bool,
+}
+
+impl Frozen {
+    pub(crate) fn into_response(self, content_type: &'static str) -> Response {
+        let mut response = Response::new(match self.is_packed {
+            false => self.text.into(),
+            true => body(stream::iter([self.text])),
         });
         let headers = response.headers_mut();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
-        headers.insert(CONTENT_LENGTH, length.into());
+        headers.insert(CONTENT_LENGTH, self.length.into());
         response
     }
 }

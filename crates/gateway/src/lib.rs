@@ -19,6 +19,7 @@ mod document;
 mod guards;
 pub mod html;
 mod json;
+mod listings;
 mod moment;
 mod packing;
 mod problem;
@@ -28,7 +29,6 @@ mod route;
 mod settings;
 mod slot;
 mod state;
-mod summaries;
 #[cfg(test)]
 mod tests;
 mod turns;
@@ -95,13 +95,13 @@ impl Gateway {
         user: Option<String>,
         request: Request<Body>,
     ) -> Result<Response> {
-        let (head, body) = request.into_parts();
+        let (mut head, body) = request.into_parts();
         guards::check(&self.settings, user.is_none(), &head)?;
         let (body, permit) = body::read(&head, body, &self.budget, self.admit()?).await?;
         let (_connected, caller) = tokio::sync::watch::channel(());
         let slot = Slot::new(
             permit,
-            caller,
+            [Some(caller), head.extensions.remove()],
             wait_memory::caller_bytes(&head, user.is_some()),
         );
         // A commit that ended with its caller's connection would leave its locks behind.

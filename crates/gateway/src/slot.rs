@@ -11,22 +11,20 @@ use crate::budget::Reservation;
 use crate::problem::{Code, Problem, Result};
 use crate::state::WAITERS_MAX;
 
+/// Channels that close once the caller has gone: one with its request, and one with its connection.
+type Caller = [Option<watch::Receiver<()>>; 2];
+
 /// The permit by which an HTTP request counts against the node's limit on concurrent requests.
 pub(crate) struct Slot {
     /// The permit and, once the request waits, its memory.
     held: Mutex<(OwnedSemaphorePermit, Option<Reservation>)>,
-    /// A channel that closes once the caller no longer waits for the response.
-    caller: watch::Receiver<()>,
+    caller: Caller,
     /// The memory that the caller takes if it waits or watches.
     pub(crate) bytes: usize,
 }
 
 impl Slot {
-    pub(crate) fn new(
-        permit: OwnedSemaphorePermit,
-        caller: watch::Receiver<()>,
-        bytes: usize,
-    ) -> Self {
+    pub(crate) fn new(permit: OwnedSemaphorePermit, caller: Caller, bytes: usize) -> Self {
         Self {
             held: (permit, None).into(),
             caller,
@@ -51,10 +49,15 @@ impl Slot {
 
     /// Completes when the caller has disconnected, or the node stops.
     pub(crate) async fn interrupted(&self, gateway: &Gateway) -> Problem {
-        let (mut caller, mut stopping) = (self.caller.clone(), gateway.settings.stopping.clone());
+        let [request, connection] = self
+            .caller
+            .clone()
+            .map(async |it| Some(it?.changed().await));
+        let mut stopping = gateway.settings.stopping.clone();
         tokio::select! {
             biased;
-            _ = caller.changed() => {}
+            Some(_) = request => {}
+            Some(_) = connection => {}
             _ = stopping.wait_for(|is_stopping| *is_stopping) => {}
         }
         Code::Unavailable.because("the node is stopping: use another node")

@@ -11,9 +11,9 @@ use crate::budget::MemoryBudget;
 use crate::clients::Users;
 use crate::clients::clerks::Clerks;
 use crate::clients::hints::Hints;
+use crate::listings::Listings;
 use crate::problem::{Code, Result};
 use crate::reaper::Reaper;
-use crate::summaries::Summaries;
 use crate::turns::{HistoryTurns, Turns};
 use crate::watch::{Feeds, Watches};
 
@@ -48,7 +48,7 @@ pub struct Gateway {
     pub(crate) watches: Arc<Watches>,
     pub(crate) feeds: Feeds,
     pub(crate) reaper: Arc<Reaper>,
-    pub(crate) summaries: Summaries,
+    pub(crate) listings: Listings,
 }
 
 impl Gateway {
@@ -84,7 +84,7 @@ impl Gateway {
             feeds: Feeds::new(watches.clone()),
             watches,
             reaper: Reaper::new(&environment, settings.memory_bytes / 8),
-            summaries: Summaries::default(),
+            listings: Listings::default(),
             budget,
             environment,
             settings,

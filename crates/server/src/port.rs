@@ -206,6 +206,7 @@ impl Port<'_> {
                 is_identified: false,
                 caller: None,
                 slot: None,
+                hangup: None,
             },
             slots: self.backend.slots.clone(),
             callers: Some(network.callers.clone()),

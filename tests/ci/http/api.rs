@@ -27,6 +27,7 @@ async fn routes_and_recipes_follow_the_specification() {
         "faults.conflict",
         "recipes",
         "locks",
+        "lock_waits",
         "watches",
         "waits",
         "routes",

@@ -23,7 +23,6 @@ use http::request::Parts;
 use http::{HeaderMap, StatusCode};
 use maud::{Html, html};
 use strata_client::internal::HTTP_CLIENT;
-use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::html::{Root, document, prose, response};
@@ -94,10 +93,9 @@ async fn content(
     head: &Parts,
     place: &Place,
 ) -> Result<Html> {
-    let (_connected, caller) = watch::channel(());
     let mut call = Call {
         gateway,
-        slot: Slot::new(gateway.admit()?, caller, 0),
+        slot: Slot::new(gateway.admit()?, [None, None], 0),
         user,
         key: place.key.0.clone().into(),
         query: place.api_query(),

@@ -5,13 +5,12 @@
 //! requests can wait for one busy prefix, so they share these reads.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use strata_client::Scan;
+use strata_client::internal::list_locks;
 use strata_client::internal::moment::Moment;
-use strata_client::internal::{LockList, list_locks};
 use strata_client::txn::{Time, Version};
 use tokio::time::{Instant, sleep_until};
 
@@ -20,10 +19,9 @@ use super::time::At;
 use super::wait::Wait;
 use super::{Call, JSON, with_etag};
 use crate::Response;
-use crate::clients::Scope;
 use crate::document::Document;
+use crate::listings::{Listing, Summary};
 use crate::problem::{Code, Result};
-use crate::summaries::{Latest, Summary};
 
 /// The requests that wait for a change of the locks under one prefix share their reads. If those
 /// locks change constantly, they would be read continuously. After each shared read, the next one
@@ -33,81 +31,85 @@ const REST_MAX: Duration = Duration::from_millis(500);
 
 pub(super) async fn list(call: &Call<'_>) -> Result<Response> {
     let prefix = call.query.bytes("prefix").unwrap_or_default();
-    let (list, summary) = match Wait::parse(call)? {
+    let Listing { summary, body } = match Wait::parse(call)? {
         None => read(call, &prefix, None).await?,
-        Some(wait) if !call.waiting(changed(call, &prefix, wait)).await? => {
-            return Ok(wait.unchanged());
-        }
-        Some(_) => reread(call, &prefix, None).await?,
+        Some(wait) => match call.waiting(changed(call, &prefix, wait)).await? {
+            Some(listing) => listing,
+            None => return Ok(wait.unchanged()),
+        },
     };
-    let rows = list.holders.into_iter();
-    let mut output = Document::new(&call.gateway.budget);
-    output.push(r#"{"items":"#)?;
-    output.push_json(&Vec::from_iter(
-        rows.map(|(key, holder)| Holder::new(Some(key), holder)),
-    ))?;
-    output.push(&format!(",\"version\":\"{}\"}}\n", summary.version))?;
-    Ok(with_etag(output.into_response(JSON), summary.version))
+    Ok(with_etag(body.into_response(JSON), summary.version))
 }
 
-/// Waits until the list of locks under `prefix` differs from the list at the version `wait.after`,
-/// and returns true. Also returns true if that version can no longer be read, and false at the
-/// deadline.
-async fn changed(call: &Call<'_>, prefix: &Bytes, wait: Wait) -> Result<bool> {
-    let mut seen = match reread(call, prefix, Some(wait.after)).await {
-        Ok((_, summary)) => summary,
-        Err(problem) if problem.code == Code::Unavailable => return Err(problem),
-        Err(_) => return Ok(true),
+/// Returns the list of locks under `prefix` once it differs from the list at the version `wait.after`,
+/// or at once if that version can no longer be read. Returns `None` at the deadline.
+async fn changed(call: &Call<'_>, prefix: &Bytes, wait: Wait) -> Result<Option<Listing>> {
+    let (arrived, range) = (Instant::now(), Scan::prefix(prefix));
+    let id = (call.clients().await?.scope, prefix.clone(), wait.after);
+    let earlier = call.gateway.listings.digests.of(id);
+    let read_earlier = || async {
+        let listing = reread(call, prefix, Some(wait.after)).await;
+        listing.ok().map(|listing| listing.summary.digest)
     };
-    let (digest, range) = (seen.digest, Scan::prefix(prefix));
-    let latest = share(call, (call.clients().await?.scope, prefix.clone()));
-    // The list of locks at the caller's version says how long each had left at that time, so it
-    // cannot tell when they expire from now. The loop therefore starts with a new read.
-    seen = reread(call, prefix, None).await?.1;
-    while seen.digest == digest {
+    let mut listing = present(call, prefix, arrived, None).await?;
+    let digest = *earlier.get_or_init(read_earlier).await;
+    while Some(listing.summary.digest) == digest {
+        let seen = listing.summary;
+        // The text would take memory for the whole wait.
+        drop(listing);
         let deadline = (seen.first_expiry).map_or(wait.deadline, |due| due.min(wait.deadline));
         let after = seen.version;
         let is_stale = Instant::now() < wait.deadline
             && (call.changed(&range, Wait { after, deadline }).await? || deadline < wait.deadline);
         if !is_stale {
-            return Ok(false);
+            return Ok(None);
         }
-        let mut latest = latest.lock().await;
-        seen = match *latest {
-            Some(newer) if newer.version.timestamp() > after.timestamp() => newer,
-            _ => {
-                sleep_until(seen.next_read).await;
-                *latest.insert(reread(call, prefix, None).await?.1)
-            }
-        };
+        listing = present(call, prefix, arrived, Some(seen)).await?;
     }
-    Ok(true)
+    Ok(Some(listing))
 }
 
-fn share(call: &Call, id: (Scope, Bytes)) -> Arc<Latest> {
-    let mut summaries = call.gateway.summaries.lock();
-    summaries
-        .get(&id)
-        .and_then(Weak::upgrade)
-        .unwrap_or_else(|| {
-            let latest = Arc::default();
-            summaries.retain(|_, other| other.strong_count() > 0);
-            summaries.insert(id, Arc::downgrade(&latest));
-            latest
-        })
+/// Returns a list that is newer than the one that a request has `seen`. Its read began after the request
+/// has `arrived`, so it has every commit that the caller can know of.
+async fn present(
+    call: &Call<'_>,
+    prefix: &Bytes,
+    arrived: Instant,
+    seen: Option<Summary>,
+) -> Result<Listing> {
+    let (asked, id) = (
+        Instant::now(),
+        (call.clients().await?.scope, prefix.clone()),
+    );
+    let shared = call.gateway.listings.latest.of(id);
+    let mut latest = shared.lock().await;
+    let is_newer = |listing: &Listing| {
+        seen.is_none_or(|seen| listing.summary.version.timestamp() > seen.version.timestamp())
+    };
+    match &*latest {
+        Some((began, Ok(listing))) if *began > arrived && is_newer(listing) => {
+            return Ok(listing.clone());
+        }
+        // During an outage, the requests would otherwise fail one after another.
+        Some((began, Err(problem))) if *began > asked => return Err(problem.clone()),
+        _ => *latest = None,
+    }
+    if let Some(seen) = seen {
+        sleep_until(seen.next_read).await;
+    }
+    let began = Instant::now();
+    let result = reread(call, prefix, None).await;
+    *latest = Some((began, result.clone()));
+    result
 }
 
 /// Like [`read`], but first waits for a turn among the reads of waiting requests.
-async fn reread(
-    call: &Call<'_>,
-    prefix: &[u8],
-    at: Option<Version>,
-) -> Result<(LockList, Summary)> {
+async fn reread(call: &Call<'_>, prefix: &[u8], at: Option<Version>) -> Result<Listing> {
     call.in_turn(|| read(call, prefix, at)).await?
 }
 
 /// Reads the list of the locks under `prefix`, as of the version `at` or else the present.
-async fn read(call: &Call<'_>, prefix: &[u8], at: Option<Version>) -> Result<(LockList, Summary)> {
+async fn read(call: &Call<'_>, prefix: &[u8], at: Option<Version>) -> Result<Listing> {
     let (clients, began) = (call.clients().await?, Instant::now());
     let (client, range) = (&clients.txn, Scan::prefix(prefix));
     let moment = at.map_or(Moment::Time(Time::Ago(Duration::ZERO)), Moment::Version);
@@ -141,11 +143,19 @@ async fn read(call: &Call<'_>, prefix: &[u8], at: Option<Version>) -> Result<(Lo
     for (key, holder) in &list.holders {
         (key, holder.token, &holder.value).hash(&mut hasher);
     }
+    let version = client.history(timestamp).await?.version(timestamp);
+    let rows = list.holders.into_iter();
+    let rows = Vec::from_iter(rows.map(|(key, holder)| Holder::new(Some(key), holder)));
+    let mut output = Document::new(&call.gateway.budget);
+    output.push(r#"{"items":"#)?;
+    output.push_json(&rows)?;
+    output.push(&format!(",\"version\":\"{version}\"}}\n"))?;
     let summary = Summary {
-        version: client.history(timestamp).await?.version(timestamp),
+        version,
         digest: hasher.finish(),
         first_expiry: list.expires_in.map(|left| began + left),
         next_read: Instant::now() + (began.elapsed() * REST_FACTOR).min(REST_MAX),
     };
-    Ok((list, summary))
+    let body = output.finish();
+    Ok(Listing { summary, body })
 }

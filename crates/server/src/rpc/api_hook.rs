@@ -9,8 +9,8 @@ use futures::future::BoxFuture;
 /// Responds to a request under `/api`, given its user or the reason to refuse it.
 ///
 /// The user is `None` without TLS or a token, and empty if the certificate has no valid name. The client's
-/// `SocketAddr` is an extension of the request. The future is dropped if the client leaves. The network
-/// threads poll it, and the response's body.
+/// `SocketAddr` is an extension of the request. If the client leaves, the future is dropped, or an
+/// extension of the type `watch::Receiver<()>` closes. The network threads poll it, and the response's body.
 pub type ApiHook = Arc<
     dyn Fn(Result<Option<String>, ApiRefusal>, Request<Body>) -> BoxFuture<'static, Response<Body>>
         + Send

@@ -13,6 +13,7 @@
 //! `slots` decides which connection to evict when there are too many, and `routing` dispatches each
 //! request.
 
+use std::future::poll_fn;
 use std::io::{self, Cursor};
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -36,6 +37,7 @@ use tonic::codegen::StdError;
 
 use super::connection_log::ConnectionLog;
 use super::handlers::Handlers;
+use super::hangup::Lookahead;
 use super::offload::Pool;
 use super::request_memory::RequestMemory;
 use super::routing::{Pools, PortServices};
@@ -113,6 +115,7 @@ pub fn serve_port(
             is_identified: false,
             caller: None,
             slot: None,
+            hangup: None,
         },
         slots: Slots::new(config.server.max_connections),
         callers: None,
@@ -368,19 +371,29 @@ impl PortServer {
 /// flight may complete.
 async fn serve_http(
     builder: &Builder<TokioExecutor>,
-    services: PortServices,
+    mut services: PortServices,
     socket: BufferedSocket,
     head: Vec<u8>,
     stopping: &mut watch::Receiver<bool>,
 ) -> Result<(), StdError> {
-    if head != HTTP2_PREFACE {
+    let is_http1 = head != HTTP2_PREFACE;
+    let (input, hangup) = Lookahead::new(socket.clone());
+    if is_http1 {
         socket.write_through();
+        services.hangup = Some(hangup);
     }
-    let whole = tokio::io::join(Cursor::new(head).chain(socket.clone()), socket.clone());
+    let whole = tokio::io::join(Cursor::new(head).chain(input.clone()), socket.clone());
     let service = TowerToHyperService::new(services);
     let mut connection = pin!(builder.serve_connection(TokioIo::new(whole), service));
+    let watched = poll_fn(|context| {
+        let polled = connection.as_mut().poll(context);
+        if is_http1 && polled.is_pending() {
+            input.look(context);
+        }
+        polled
+    });
     tokio::select! {
-        ended = socket.drive(connection.as_mut()) => ended,
+        ended = async { socket.drive(pin!(watched)).await } => ended,
         _ = stopping.changed() => {
             connection.as_mut().graceful_shutdown();
             socket.drive(connection).await

@@ -7,6 +7,7 @@ pub(crate) mod deadline;
 pub(crate) mod forwarded_host;
 pub(crate) mod forwarding;
 pub(crate) mod handlers;
+mod hangup;
 mod holder;
 pub(crate) mod listener;
 pub(crate) mod offload;

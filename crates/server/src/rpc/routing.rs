@@ -101,6 +101,8 @@ pub(crate) struct PortServices {
     pub(crate) caller: Option<Arc<Caller>>,
     /// The connection's slot. A request that outlasts its connection must not hold it.
     pub(crate) slot: Option<Weak<Slot>>,
+    /// Closes when an HTTP/1 client does, even if hyper does not notice.
+    pub(crate) hangup: Option<tokio::sync::watch::Receiver<()>>,
 }
 
 /// The body of a response.
@@ -240,6 +242,9 @@ impl PortServices {
     fn api_request(&self, api: ApiHook, mut request: http::Request<RouterBody>) -> Responding {
         if let Some(caller) = &self.caller {
             request.extensions_mut().insert(caller.address);
+        }
+        if let Some(hangup) = &self.hangup {
+            request.extensions_mut().insert(hangup.clone());
         }
         let user = self.api_user();
         let slot = self.slot.clone();
