@@ -15,13 +15,19 @@ pub enum Rows {
     Csv,
 }
 
-/// The program whose escapes a TSV file has.
+/// The program that has written a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Dialect {
     /// PostgreSQL's `COPY ... TO`, in its default text format.
     Postgres,
     /// `SELECT ... INTO OUTFILE` of MySQL and MariaDB, with its default options.
     Mysql,
+    /// JSON or CSV rows with `ttl`, `pttl` or `expires_at`, where -1 means no expiry, and 0 expired.
+    Redis,
+    /// `etcdctl get -w json`. Keys with a lease are reported, and skipped.
+    Etcd,
+    /// `consul kv export`.
+    Consul,
 }
 
 /// Which columns of a CSV or TSV file hold the key, value and TTL.
@@ -131,7 +137,7 @@ pub struct ImportArgs {
     /// row).
     #[arg(long, value_enum)]
     pub rows: Option<Rows>,
-    /// Read TSV with the escapes of this database. A key or value that is NULL is invalid.
+    /// Read the export of this program. A key or value that is NULL in a database is invalid.
     #[arg(long, value_enum)]
     pub dialect: Option<Dialect>,
     /// CSV or TSV columns to import, by header name, or by number (1,2) if the file has no header row.

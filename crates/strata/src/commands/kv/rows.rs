@@ -58,7 +58,7 @@ pub fn parse_json(line: &[u8], hex: bool) -> Result<Row, String> {
             }
             _ => {
                 return Err(format!(
-                    "unknown field {name:?}: a row has key, value and ttl"
+                    "unknown field {name:?}: a row has key, value and ttl; exports of Redis, etcd and Consul need --dialect"
                 ));
             }
         }
@@ -125,7 +125,9 @@ fn ttl_from_cell(cell: &[u8]) -> Result<u64, String> {
     let rounded = || text.parse().ok().filter(whole).map(|number| number as u64);
     let seconds: Option<u64> = text.parse().ok().or_else(rounded);
     seconds.ok_or_else(|| match word.starts_with(b"-") {
-        true => "the TTL is negative; for no expiry, omit it or write 0".into(),
+        true => {
+            "the TTL is negative; for no expiry, omit it, write 0, or use --dialect redis".into()
+        }
         false => "the TTL is not a whole number of seconds".into(),
     })
 }

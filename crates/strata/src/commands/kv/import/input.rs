@@ -35,12 +35,12 @@ const SIGNATURES: [(usize, &[u8], &str); 4] = [
     (
         9,
         b"\xfa\x09redis-ver",
-        "a binary Redis dump; convert its keys to JSON, TSV or CSV",
+        "a binary Redis dump; export its keys as JSON rows, and import them with --dialect redis",
     ),
     (
         16,
         b"\xed\xda\x0c\xed",
-        "a binary etcd snapshot or other Bolt database; convert its keys to JSON, TSV or CSV",
+        "a binary etcd snapshot or other Bolt database; import the output of `etcdctl get -w json` with --dialect etcd",
     ),
 ];
 
@@ -142,6 +142,11 @@ impl Input {
     /// Returns a separate input that ends after the head.
     pub fn preview(&self) -> Self {
         Self::of(&self.name, self.head.clone())
+    }
+
+    /// Returns the file's name.
+    pub fn name(&self) -> &str {
+        &self.name
     }
 
     /// Returns the first 64 KiB, including any byte-order mark.

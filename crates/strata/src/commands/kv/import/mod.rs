@@ -23,6 +23,7 @@
 mod checkpoint;
 mod csv;
 mod detect;
+mod foreign;
 mod input;
 mod layout;
 mod lines;
@@ -33,7 +34,7 @@ mod tsv;
 
 use super::rows::{self, Row};
 use super::space::{Connection, Space};
-use crate::args::{Global, ImportArgs, Rows};
+use crate::args::{Dialect, Global, ImportArgs, Rows};
 use crate::exit::{Failure, Outcome};
 use crate::{output, signals};
 use bytes::Bytes;
@@ -111,10 +112,8 @@ pub async fn run(global: &Global, space: Space<'_>, args: &ImportArgs) -> Outcom
     };
     import.bar.finish_and_clear();
     result?;
-    if let Records::Table(table) = &records {
-        for note in table.notes(&args.file) {
-            output::note(&note);
-        }
+    for note in records.notes(&args.file) {
+        output::note(&note);
     }
     if let Some(checkpoint) = &import.checkpoint {
         checkpoint.remove()?;
@@ -133,27 +132,39 @@ fn open_records(input: &mut Input, args: &ImportArgs, hex: bool) -> Result<Recor
     let refused = |reason: String| Failure::error(format!("{}: {reason}", args.file));
     let by_extension = rows::format_by_extension(&args.file);
     let has_csv_flags = args.columns.is_some() || args.separator.is_some();
-    let specified = args.rows.or(args.dialect.and(Some(Rows::Tsv)));
+    let specified = args.rows.or(match args.dialect {
+        Some(Dialect::Postgres | Dialect::Mysql) => Some(Rows::Tsv),
+        Some(Dialect::Etcd | Dialect::Consul) => Some(Rows::Json),
+        Some(Dialect::Redis) | None => None,
+    });
     let row_format = specified.unwrap_or_else(|| match by_extension {
         None | Some(Rows::Csv) if has_csv_flags => Rows::Csv,
         _ => detect::guess(by_extension, input),
     });
-    check_flags(args, row_format)?;
+    check_flags(args, row_format, hex)?;
     // With `--rows tsv`, the file may contain any bytes.
     if specified != Some(Rows::Tsv) {
         detect::check_text(input.head(), row_format == Rows::Tsv).map_err(refused)?;
     }
     let table = match row_format {
-        Rows::Json => return Records::json(input),
+        Rows::Json => return Records::json(input, args.dialect),
         Rows::Tsv => Table::tsv(input, args, hex),
         Rows::Csv => Table::csv(input, args),
     };
     Ok(Records::Table(Box::new(table.map_err(refused)?)))
 }
 
-fn check_flags(args: &ImportArgs, row_format: Rows) -> Outcome {
+fn check_flags(args: &ImportArgs, row_format: Rows, hex: bool) -> Outcome {
+    let is_sql = matches!(args.dialect, Some(Dialect::Postgres | Dialect::Mysql));
+    let is_base64 = matches!(args.dialect, Some(Dialect::Etcd | Dialect::Consul));
     let reason = match row_format {
-        Rows::Json | Rows::Csv if args.dialect.is_some() => "--dialect applies only to TSV",
+        Rows::Json | Rows::Csv if is_sql => "this --dialect applies only to TSV",
+        _ if is_base64 && (hex || row_format != Rows::Json) => {
+            "this --dialect is JSON with base64, so omit --rows and --hex"
+        }
+        Rows::Tsv if args.dialect == Some(Dialect::Redis) => {
+            "--dialect redis reads JSON, or CSV with a header; for tabs, add --rows csv"
+        }
         Rows::Json if args.columns.is_some() => "--columns applies only to CSV and TSV",
         Rows::Json | Rows::Tsv if args.separator.is_some() => {
             "--separator needs --rows csv, which removes quotes and keeps backslashes"

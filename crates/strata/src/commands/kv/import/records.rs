@@ -1,31 +1,55 @@
 //! Reads rows from an input, each with the number of its first line.
 
+use super::foreign::{Foreign, check_etcd};
 use super::input::{Input, ROW_BYTES_MAX};
 use super::table::Table;
 use super::tsv::{take_line, too_long};
+use crate::args::Dialect;
 use crate::commands::kv::rows::{self, Found};
 use crate::exit::Failure;
 
+/// Maximum size of the text before, and of that after, the keys in the output of etcd.
+const ENVELOPE_BYTES_MAX: usize = 4096;
+
 /// A row reader for one of the formats.
 pub enum Records {
-    Json {
-        /// Whether the rows are enclosed in an array.
-        in_array: bool,
-    },
+    Json(Json),
     Table(Box<Table>),
+}
+
+/// A reader of JSON rows.
+pub struct Json {
+    /// Whether the rows are enclosed in an array.
+    in_array: bool,
+    /// In the output of etcd, the text before that array.
+    envelope: Option<Vec<u8>>,
+    foreign: Option<Foreign>,
 }
 
 impl Records {
     /// Creates a reader of JSON that is positioned before the first row.
     ///
     /// # Errors
-    /// If the input cannot be read.
-    pub fn json(input: &mut Input) -> Result<Self, Failure> {
+    /// If the input cannot be read, or is not of this dialect.
+    pub fn json(input: &mut Input, dialect: Option<Dialect>) -> Result<Self, Failure> {
+        next_visible(input)?;
+        let mut envelope = None;
+        if dialect == Some(Dialect::Etcd) {
+            let text = take_envelope(input)?;
+            let rest = input.fill()?.first().map_or(&b""[..], |_| b"[]}");
+            check_etcd(&[&text, rest].concat())
+                .map_err(|reason| Failure::error(format!("{}: {reason}", input.name())))?;
+            envelope = Some(text);
+        }
         let in_array = next_visible(input)? == Some(b'[');
         if in_array {
             input.take(1);
         }
-        Ok(Records::Json { in_array })
+        Ok(Records::Json(Json {
+            in_array,
+            envelope,
+            foreign: Foreign::of(dialect),
+        }))
     }
 
     /// Returns the next row, or `None` at the end of the input.
@@ -34,10 +58,30 @@ impl Records {
     /// If the input cannot be read.
     pub fn next(&mut self, input: &mut Input, hex: bool) -> Result<Option<Found>, Failure> {
         match self {
-            Records::Json { in_array } => next_json(input, *in_array, hex),
+            Records::Json(json) => json.next(input, hex),
             Records::Table(table) => table.next(input, hex),
         }
     }
+
+    /// Returns what the user should know about the rows that were read.
+    pub fn notes(&self, file: &str) -> Vec<String> {
+        match self {
+            Records::Json(json) => Vec::from_iter(json.foreign.iter().flat_map(|it| it.note(file))),
+            Records::Table(table) => table.notes(file),
+        }
+    }
+}
+
+/// Consumes the text up to the next array.
+fn take_envelope(input: &mut Input) -> Result<Vec<u8>, Failure> {
+    let mut text = Vec::new();
+    while text.len() < ENVELOPE_BYTES_MAX
+        && let Some(&byte) = input.fill()?.first().filter(|byte| **byte != b'[')
+    {
+        text.push(byte);
+        input.take(1);
+    }
+    Ok(text)
 }
 
 /// Skips whitespace, commas and byte-order marks, and returns the next byte without consuming it.
@@ -51,31 +95,43 @@ fn next_visible(input: &mut Input) -> Result<Option<u8>, Failure> {
     }
 }
 
-/// Reads the next JSON object. An object may span several lines, and a line may hold several
-/// objects.
-fn next_json(input: &mut Input, in_array: bool, hex: bool) -> Result<Option<Found>, Failure> {
-    let first = next_visible(input)?;
-    let line = input.line();
-    match first {
-        None if in_array => {
-            let reason = "the array of rows is not closed; is the file truncated?";
-            Ok(Some((line, Err(reason.into()))))
-        }
-        None => Ok(None),
-        Some(b']') if in_array => {
-            input.take(1);
-            let after = next_visible(input)?;
-            let reason = || "unexpected data after the array of rows".to_owned();
-            Ok(after.map(|_| (input.line(), Err(reason()))))
-        }
-        Some(_) => {
-            let row = take_object(input)?;
+impl Json {
+    /// Reads the next row. An object may span several lines, and a line may hold several objects.
+    fn next(&mut self, input: &mut Input, hex: bool) -> Result<Option<Found>, Failure> {
+        loop {
+            let first = next_visible(input)?;
+            let line = input.line();
+            match first {
+                None if self.in_array => {
+                    let reason = "the array of rows is not closed; is the file truncated?";
+                    return Ok(Some((line, Err(reason.into()))));
+                }
+                None => return Ok(None),
+                Some(b']') if self.in_array => return self.end_array(input),
+                Some(_) => {}
+            }
+            let object = take_object(input)?;
             take_line_end(input)?;
-            Ok(Some((
-                line,
-                row.and_then(|text| rows::parse_json(&text, hex)),
-            )))
+            let row = object.and_then(|text| match &mut self.foreign {
+                Some(foreign) => foreign.parse(&text, hex),
+                None => rows::parse_json(&text, hex).map(Some),
+            });
+            if let Some(row) = row.transpose() {
+                return Ok(Some((line, row)));
+            }
         }
+    }
+
+    fn end_array(&self, input: &mut Input) -> Result<Option<Found>, Failure> {
+        input.take(1);
+        if let Some(before) = &self.envelope
+            && let Err(reason) = check_etcd(&[before, &b"[]"[..], &take_envelope(input)?].concat())
+        {
+            return Ok(Some((input.line(), Err(reason))));
+        }
+        let after = next_visible(input)?;
+        let reason = || "unexpected data after the array of rows".to_owned();
+        Ok(after.map(|_| (input.line(), Err(reason()))))
     }
 }
 

@@ -2,6 +2,7 @@
 //! both, but TSV needs no header.
 
 use super::detect::{self, CSV_OR_TSV};
+use super::foreign::{EXPIRY_FIELDS, Foreign, ONE_EXPIRY};
 use super::input::Input;
 use super::layout::{self, Layout};
 use super::lines::{Line, Splitter};
@@ -35,6 +36,8 @@ pub struct Table {
     /// The first of them that follows the file's own header.
     first_repetition: Option<u64>,
     suspects: Suspects,
+    /// For rows of Redis, the name of the column with the expiry.
+    redis: Option<(Foreign, &'static str)>,
 }
 
 impl Table {
@@ -44,7 +47,7 @@ impl Table {
     /// If the file is ambiguous. The message names the flag that the user must specify.
     pub fn csv(input: &Input, args: &ImportArgs) -> Result<Self, String> {
         let columns = args.columns.clone().unwrap_or_default();
-        let (separator, layout) = layout::of_csv(input, args.separator, &columns)?;
+        let (separator, mut layout) = layout::of_csv(input, args.separator, &columns)?;
         if separator == b'\t' && (args.rows.is_none() || input.head().contains(&b'\\')) {
             output::note(&format!(
                 "warning: {}: it is read as CSV, which removes quotes and keeps backslashes; for TSV, use --rows tsv or --dialect",
@@ -52,7 +55,25 @@ impl Table {
             ));
         }
         let lines = Splitter::csv(input, separator).preview(input);
-        Self::new(Splitter::csv(input, separator), Some(layout), &lines)
+        let find = |name| Some((name, layout::column(layout.preamble.last()?, name)?));
+        let expiries = Vec::from_iter(EXPIRY_FIELDS.into_iter().filter_map(find));
+        let redis = match (Foreign::of(args.dialect), &expiries[..]) {
+            (Some(foreign), &[(name, column)]) => {
+                layout.ttl = Some(column);
+                Some((foreign, name))
+            }
+            (Some(_), _) => return Err(ONE_EXPIRY.into()),
+            (None, [(name, _), ..]) if layout.ttl.is_none() && args.columns.is_none() => {
+                output::note(&format!(
+                    "warning: {}: the column {name} is ignored without --dialect redis",
+                    args.file
+                ));
+                None
+            }
+            (None, _) => None,
+        };
+        let table = Self::new(Splitter::csv(input, separator), Some(layout), &lines)?;
+        Ok(Self { redis, ..table })
     }
 
     /// Inspects the head of a TSV file.
@@ -127,6 +148,7 @@ impl Table {
             skipped: 0,
             first_repetition: None,
             suspects: Suspects::default(),
+            redis: None,
         })
     }
 
@@ -151,7 +173,16 @@ impl Table {
                 }
                 continue;
             }
-            let row = self.parse(&line, hex);
+            let cells = self.redis.as_ref().and_then(|_| self.select(&line).ok());
+            let row = match (cells.as_deref(), &mut self.redis) {
+                (Some(&[key, value, cell]), Some((foreign, name))) => {
+                    let row = rows::parse_cells(&[key, value], Rows::Csv, hex);
+                    let row = foreign.expiring(row, name, &String::from_utf8_lossy(cell));
+                    let Some(row) = row.transpose() else { continue };
+                    row
+                }
+                _ => self.parse(&line, hex),
+            };
             match &row {
                 Ok(row) => {
                     self.suspects.inspect(line.number, row);
@@ -243,6 +274,7 @@ impl Table {
             .chain(repeated)
             .chain(self.suspects.warnings());
         let mut notes = Vec::from_iter(warnings.map(|text| format!("warning: {file}: {text}")));
+        notes.extend(self.redis.iter().flat_map(|(it, _)| it.note(file)));
         if self.expiring > 0 {
             notes.push(format!(
                 "{file}: {} will expire, because the third column is a TTL in seconds",

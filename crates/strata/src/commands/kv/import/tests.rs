@@ -1,5 +1,6 @@
 //! Tests importing files that were saved by other programs, and files that are corrupt.
 
+mod other_stores;
 mod saved_files;
 
 use super::*;
