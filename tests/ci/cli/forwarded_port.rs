@@ -125,6 +125,7 @@ const COMMANDS: &[(&str, Expected)] = &[
     ("user add added", Prints("")),
     ("user grant added --prefix granted", Prints("")),
     ("user list", Prints("granted")),
+    ("tenant add blog", Prints("is shown only once")),
     ("token create added", Prints("")),
     ("token list", Prints("added")),
     ("token revoke 5f1c09a7e3b2d864", Fails("5f1c09a7e3b2d864")),

@@ -90,14 +90,26 @@ async fn cluster_from_init_enforces_grants_from_its_first_request() {
 
     // The first change builds on the first policy, and so leaves access control on.
     for change in [
-        "keyspace create shop",
-        "user add shop",
-        "user grant shop --keyspace shop",
+        "tenant add shop > shop.token",
         "user add photos",
         "user grant photos --prefix photos/",
+        "keyspace create taken",
+        // An interrupted `tenant add` can have left this.
+        "user add blog",
+        "keyspace create blog",
+        "tenant add blog",
     ] {
         prints(dir, &format!("strata {change}"), "").await;
     }
+    for name in ["shop", "photos", "admin", "taken", "DEFAULT"] {
+        let refused = shell(dir, &format!("strata tenant add {name}")).expect(3);
+        assert!(refused.stdout.is_empty() && refused.stderr.contains("exists: choose another"));
+    }
+    let bearer = r#"-H "Authorization: Bearer $(cat shop.token)""#;
+    let put =
+        format!("curl -f --cacert cluster/ca/ca.pem {bearer} -X PUT -d pears {url}/api/txn/list");
+    prints(dir, &put, "").await;
+    prints(dir, "strata txn get --keyspace shop list", "pears").await;
     let put = format!("{shop_curl} -f -X PUT -d apples {url}/api/txn/cart");
     prints(dir, &put, "").await;
     prints(dir, &format!("{shop_curl} -f {url}/api/browse"), "cart").await;

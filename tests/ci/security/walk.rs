@@ -40,7 +40,10 @@ const ARGUMENTS: &[(&str, &str)] = &[
     ("bench,check", "--seconds 1 --clients 1"),
     ("cluster set api-v1", "raw"),
     ("cluster set http-api,cluster set merge", "off"),
-    ("cluster set leader-zone,keyspace create,user add", "new"),
+    (
+        "cluster set leader-zone,keyspace create,tenant add,user add",
+        "new",
+    ),
     (
         "cluster set replicas,store drain,store forget,store show,store verify,txn abort",
         "1",

@@ -1,4 +1,4 @@
-//! Arguments of `strata user`, `strata token`, `strata auth` and `strata keyspace`.
+//! Arguments of `strata tenant`, `strata user`, `strata token`, `strata auth` and `strata keyspace`.
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{ArgGroup, Args, Subcommand};
@@ -20,6 +20,27 @@ fn role() -> impl TypedValueParser<Value = Role> {
         let mut roles = Role::RANKED.into_iter();
         (roles.find(|role| role_name(*role) == word)).expect("only a role's name is possible")
     })
+}
+
+#[derive(Debug, Subcommand)]
+#[command(after_help = "Examples:
+  strata tenant add blog > blog.token")]
+pub enum TenantCommand {
+    /// Give an application a keyspace and a user of the same name, and print a token for it.
+    ///
+    /// This combines `keyspace create`, `user add`, `user grant` and `token create`. If it is
+    /// interrupted, repeat it. Remove a tenant with `user remove` and `keyspace delete`.
+    #[command(after_help = "Examples:
+  strata tenant add blog > blog.token
+  strata tenant add trial --ttl 30d")]
+    Add {
+        /// Name of the keyspace and of the user.
+        #[arg(value_parser = keyspace_name)]
+        name: String,
+        /// Time until the token expires, in seconds or with a unit; by default, it never does.
+        #[arg(long, value_name = "DURATION", value_parser = units::seconds(1..=u32::MAX.into()))]
+        ttl: Option<u64>,
+    },
 }
 
 #[derive(Debug, Subcommand)]

@@ -23,7 +23,8 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 use std::path::PathBuf;
 
 pub use access::{
-    AuthCommand, GrantArgs, KeyspaceCommand, TokenCommand, UserCommand, keyspace_name,
+    AuthCommand, GrantArgs, KeyspaceCommand, TenantCommand, TokenCommand, UserCommand,
+    keyspace_name,
 };
 pub use backup::{BackupCommand, FollowArgs, RestoreArgs, S3Args, ScopeArgs, UndoArgs, backup_id};
 pub use bench::{BenchCommand, LoadArgs};
@@ -209,6 +210,9 @@ pub enum Command {
     /// Manage users and the keys that they may use.
     #[command(subcommand)]
     User(UserCommand),
+    /// Set up an application in one step: its keyspace, user and token.
+    #[command(subcommand)]
+    Tenant(TenantCommand),
     /// Manage the tokens with which users reach the HTTP API and the pages.
     #[command(subcommand)]
     Token(TokenCommand),

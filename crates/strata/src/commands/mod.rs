@@ -50,6 +50,7 @@ pub fn run(mut cli: Cli) -> Outcome {
         Command::Operator(command) => block_on(scheduling::operator(&global, command)),
         Command::Cert(args) => cert::run(&global, &args),
         Command::User(command) => block_on(access::user::run(&global, command)),
+        Command::Tenant(command) => block_on(access::tenant::run(&global, command)),
         Command::Token(command) => block_on(access::token::run(&global, command)),
         Command::Auth(command) => block_on(access::auth::run(&global, command)),
         Command::Keyspace(command) => block_on(access::keyspace::run(&global, command)),

@@ -1,7 +1,9 @@
-//! The commands for applications that share a cluster: `user`, `token`, `auth`, `keyspace`, `usage` and `quota`.
+//! The commands for applications that share a cluster: `tenant`, `user`, `token`, `auth`, `keyspace`,
+//! `usage` and `quota`.
 
 pub mod auth;
 pub mod keyspace;
+pub mod tenant;
 pub mod token;
 pub mod usage;
 pub mod user;

@@ -3,6 +3,7 @@
 use jiff::Timestamp;
 use serde_json::{Value, json};
 use strata_access::{TOKEN_PREFIX, has_expired, token_hash, token_id, token_secret};
+use strata_client::Admin;
 use strata_proto::stratapb::change_access_request::Change;
 use strata_proto::stratapb::{AddToken, Token};
 
@@ -16,23 +17,7 @@ use crate::output;
 pub async fn run(global: &Global, command: TokenCommand) -> Outcome {
     let admin = connect(global).await?.admin();
     match command {
-        TokenCommand::Create { user, ttl } => {
-            let mut random = [0; _];
-            aws_lc_rs::rand::fill(&mut random).context("cannot get random bytes")?;
-            let secret = token_secret(random);
-            let hash = token_hash(secret.as_bytes());
-            let id = token_id(&hash);
-            let json = json!({ "id": id, "user": user, "token": secret });
-            let note = format!("token {id} of user {user:?} is shown only once");
-            let change = Change::AddToken(AddToken {
-                hash: hash.to_vec().into(),
-                user,
-                ttl_seconds: ttl.map(|seconds| seconds as u32),
-            });
-            let response = send(&admin, change).await?;
-            output::note(&note);
-            report(global, json, secret, &response.unconfirmed)
-        }
+        TokenCommand::Create { user, ttl } => create(global, &admin, user, ttl).await,
         TokenCommand::List => {
             let mut tokens = admin.access(false).await?.policy.unwrap_or_default().tokens;
             tokens.sort_by_key(|token| (token.user.clone(), token.created_at));
@@ -54,6 +39,30 @@ pub async fn run(global: &Global, command: TokenCommand) -> Outcome {
             report(global, json, line, &response.unconfirmed)
         }
     }
+}
+
+/// Creates a token, and prints it.
+pub(super) async fn create(
+    global: &Global,
+    admin: &Admin,
+    user: String,
+    ttl: Option<u64>,
+) -> Outcome {
+    let mut random = [0; _];
+    aws_lc_rs::rand::fill(&mut random).context("cannot get random bytes")?;
+    let secret = token_secret(random);
+    let hash = token_hash(secret.as_bytes());
+    let id = token_id(&hash);
+    let json = json!({ "id": id, "user": user, "token": secret });
+    let note = format!("token {id} of user {user:?} is shown only once");
+    let change = Change::AddToken(AddToken {
+        hash: hash.to_vec().into(),
+        user,
+        ttl_seconds: ttl.map(|seconds| seconds as u32),
+    });
+    let response = send(admin, change).await?;
+    output::note(&note);
+    report(global, json, secret, &response.unconfirmed)
 }
 
 fn date(seconds: i64) -> String {
