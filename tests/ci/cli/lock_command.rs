@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::{Pid, getpgid};
+use strata_client::TxnClient;
 use strata_tests::{
     Cluster, ClusterOptions, DEADLINE, Running, eventually, has_tools, strata_binary,
 };
@@ -169,6 +170,28 @@ async fn command_ends_when_its_lock_is_deleted_long_before_a_renewal() {
     script.ended().await;
     let stderr = holder.wait().expect(3).stderr;
     assert!(stderr.contains("lost the lock, and stopped"), "{stderr}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn import_spares_a_held_lock_but_not_data_of_the_same_form() {
+    let (cluster, dir) = (one_node().await, tempfile::tempdir().unwrap());
+    let client = TxnClient::new(cluster.client().await.scheduler().clone());
+    let run = |line: &str| start(&cluster, line, &[]).wait().expect(0);
+    let (file, ttl) = (dir.path().join("rows.json"), Duration::from_secs(900));
+    let login = |owner| {
+        format!(r#"{{"owner":"{owner}","token":"8817263549102938475","expires_ms":9000000000000}}"#)
+    };
+    let first = client.acquire_lock(b"job", "first", ttl).await.unwrap();
+    run(&format!("txn put login {}", login("ann")));
+    run(&format!("txn export {}", file.display()));
+    client.release_lock(b"job", first).await.unwrap();
+    let second = client.acquire_lock(b"job", "second", ttl).await.unwrap();
+    run(&format!("txn put login {}", login("bob")));
+
+    let stderr = run(&format!("txn import {}", file.display())).stderr;
+    assert!(stderr.contains("job is a lock that is held"), "{stderr}");
+    client.renew_lock(b"job", second, ttl).await.unwrap();
+    assert_eq!(run("txn get login").stdout.trim(), login("ann"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -24,7 +24,8 @@ use std::time::Duration;
 use strata_proto::kvrpcpb::DiskFullOpt;
 
 const TTL_MIN: Duration = Duration::from_secs(3);
-const TTL_MAX: Duration = Duration::from_secs(3600);
+/// The longest TTL of a lock.
+pub const TTL_MAX: Duration = Duration::from_secs(3600);
 /// A holder measures its TTL on its own clock, but the lease expires by the cluster's time, which can
 /// jump. A new leader of region 1 advances it by up to a second, and that leader's clock can be ahead by
 /// another. The lock would then be free while its holder still relies on it, so this is added to each TTL.

@@ -36,7 +36,7 @@ use super::rows::{self, Row};
 use super::space::{Connection, Space};
 use crate::args::{Dialect, Global, ImportArgs, Rows};
 use crate::exit::{Failure, Outcome};
-use crate::{output, signals};
+use crate::{output, signals, text};
 use bytes::Bytes;
 use checkpoint::{Checkpoint, Written};
 use indicatif::ProgressBar;
@@ -46,6 +46,8 @@ use records::Records;
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::time::Duration;
+use strata_client::internal::{LOCK_TTL_MAX, expired_lock};
+use strata_client::txn::LockError;
 use strata_client::{Error, Transaction, TxnError};
 use table::Table;
 
@@ -276,6 +278,9 @@ impl Import<'_> {
             let put_all = async |txn: &mut Transaction| {
                 for (_, row) in rows {
                     let (key, value) = (&row.key, row.value.clone());
+                    if self.is_held_lock(row).await? {
+                        continue;
+                    }
                     match Duration::from_secs(row.ttl_seconds) {
                         Duration::ZERO => txn.put(key, value).await?,
                         ttl => txn.put_with_ttl(key, value, ttl).await?,
@@ -293,6 +298,26 @@ impl Import<'_> {
             .raw
             .batch_put_with_ttls(rows.collect())
             .await?)
+    }
+
+    /// Returns whether a row is an exported lock that somebody holds now. The old record would end that
+    /// hold without a word, and give the lock a second holder.
+    async fn is_held_lock(&self, row: &Row) -> Result<bool, TxnError> {
+        if expired_lock(&row.value).is_none() {
+            return Ok(false);
+        }
+        let holder = match self.connection.txn().lock_holder(&row.key).await {
+            Err(LockError::Txn(error)) => return Err(error),
+            holder => holder.ok().flatten(),
+        };
+        // A record that lasts longer than any lock is an application's data of the same form.
+        let is_held = holder.is_some_and(|holder| holder.time_left <= LOCK_TTL_MAX);
+        if is_held {
+            let key = text::escape(&row.key);
+            let warning = format!("warning: {key} is a lock that is held, so it stays as it is");
+            self.bar.suspend(|| output::note(&warning));
+        }
+        Ok(is_held)
     }
 
     /// Writes a batch row by row until the store refuses a row. The returned error names that row's
