@@ -4,7 +4,7 @@ import json
 from contextlib import ExitStack, closing
 
 from locks import lock, queued, sent
-from support import Client, equal, eventually
+from support import Client, UnknownOutcome, equal, eventually
 
 
 def test_waiter_that_has_sent_further_bytes_leaves_with_its_connection(api: Client) -> None:
@@ -36,8 +36,9 @@ def test_waiters_for_a_list_share_their_reads(api: Client) -> None:
         api.wait_for(304, "GET", f"{target}&wait=1")
         lock(api, 200, "a")
         responses = [response() for response in waiters]
-    # On a stalled machine, some may be told to try again.
-    lists = [response.body for response in responses if response.outcome != "unavailable"]
+    if any(response.outcome == "unavailable" for response in responses):
+        raise UnknownOutcome(responses)
+    lists = [response.body for response in responses]
     for found in lists:
         equal([item["owner"] for item in found["items"]], ["a"])
     assert len({found["version"] for found in lists}) < len(waiters)

@@ -57,7 +57,9 @@ impl Slot {
         tokio::select! {
             biased;
             Some(_) = request => {}
-            Some(_) = connection => {}
+            Some(_) = connection => {
+                return Code::Unavailable.because("a request that waits must keep its connection open");
+            }
             _ = stopping.wait_for(|is_stopping| *is_stopping) => {}
         }
         Code::Unavailable.because("the node is stopping: use another node")

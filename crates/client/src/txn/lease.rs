@@ -24,8 +24,7 @@ use std::time::Duration;
 use strata_proto::kvrpcpb::DiskFullOpt;
 
 const TTL_MIN: Duration = Duration::from_secs(3);
-/// The longest TTL of a lock.
-pub const TTL_MAX: Duration = Duration::from_secs(3600);
+const TTL_MAX: Duration = Duration::from_secs(3600);
 /// A holder measures its TTL on its own clock, but the lease expires by the cluster's time, which can
 /// jump. A new leader of region 1 advances it by up to a second, and that leader's clock can be ahead by
 /// another. The lock would then be free while its holder still relies on it, so this is added to each TTL.
@@ -86,6 +85,15 @@ pub fn expired_lock(value: &[u8]) -> Option<String> {
     let mut lease = Lease::decode(value)?;
     lease.expires_ms = 0;
     Some(lease.encode())
+}
+
+/// Returns whether `value` is a lock that is held at `now`, or `None` if it cannot be a lock by then. An
+/// application's record of the same form rarely has both a past time as its token, and a near expiry.
+#[must_use]
+pub fn is_held(value: &[u8], now: Timestamp) -> Option<bool> {
+    let lease = Lease::decode(value)?;
+    let is_lock = lease.token <= now.version() && lease.expires_in(now) <= TTL_MAX + GRACE;
+    is_lock.then(|| lease.is_live(now))
 }
 
 /// The value of a lock's key.

@@ -51,7 +51,7 @@ const TURN_TIME_MIN: Duration = Duration::from_millis(4);
 /// If a waiter cannot watch the lock's key, it checks the lock again after this long.
 const UNWATCHED_PAUSE: Duration = Duration::from_millis(500);
 /// A waiter checks the lock at least this often, because a watch can stall and the cluster's time
-/// can jump. Waiters that find the queue full watch nothing, and back off to this interval.
+/// can jump. Waiters that find the queue full check only at this interval, unless the lock is free.
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 
 /// The settings of [`TxnClient::acquire_lock_with`].
@@ -112,7 +112,6 @@ pub struct LockWaiter<'a> {
     client: &'a TxnClient,
     change: Change<'a>,
     owner: &'a str,
-    began: Duration,
     deadline: Duration,
     /// Whether the latest attempt to acquire the lock began after the caller's deadline, and so was
     /// the last.
@@ -121,6 +120,9 @@ pub struct LockWaiter<'a> {
     /// waiter may have a place there, which it must delete when it leaves.
     ticket: Option<u64>,
     seen: Option<Sight>,
+    seen_at: Duration,
+    /// How long a turn took between the last two attempts, unless the queue stood still.
+    turn_time: Option<Duration>,
     /// When this waiter last saw the lock's holder, or the first waiter in its queue, change.
     changed_at: Duration,
     /// The ticket of the first waiter, and when that waiter was first seen to leave the lock free.
@@ -173,11 +175,12 @@ impl<'a> LockWaiter<'a> {
             client,
             change,
             owner,
-            began: now,
             deadline: now.saturating_add(options.wait),
             is_over: false,
             ticket: None,
             seen: None,
+            seen_at: now,
+            turn_time: None,
             changed_at: now,
             free_since: None,
         })
@@ -228,6 +231,10 @@ impl<'a> LockWaiter<'a> {
         if sight.is_free && self.free_since.is_none_or(|(first, _)| first != blocker) {
             self.free_since = Some((blocker, now));
         }
+        let turns = (self.seen.as_ref()).and_then(|seen| seen.rank?.checked_sub(sight.rank?));
+        self.turn_time =
+            turns.and_then(|turns| now.saturating_sub(self.seen_at).checked_div(turns));
+        self.seen_at = now;
         self.ticket = (!self.is_over).then_some(sight.ticket);
         let owner = sight.blocker.holder(sight.at).owner;
         self.seen = Some(sight);
@@ -334,17 +341,20 @@ impl<'a> LockWaiter<'a> {
         let left = self.deadline.saturating_sub(now);
         let limit = due.clamp(POLL_PAUSE_MIN, PAUSE_MAX).min(left);
         let quiet = now.saturating_sub(self.changed_at);
-        let watched = match (seen.rank, &seen.predecessor) {
-            (None, _) => {
-                let pause = now.saturating_sub(self.began).max(UNWATCHED_PAUSE);
-                return backend.sleep(pause.min(limit)).await;
-            }
-            (Some(rank), None) if quiet < BUSY_TIME => {
+        let watched = match (seen.rank, &seen.predecessor, self.turn_time) {
+            (None, ..) if seen.is_free => return backend.sleep(limit).await,
+            (None, ..) => return backend.sleep(PAUSE_MAX.min(left)).await,
+            (Some(rank), None, _) if quiet < BUSY_TIME => {
                 let pause = (quiet / 4).max(POLL_PAUSE_MIN) + TURN_TIME_MIN * rank;
                 return backend.sleep(pause.min(limit)).await;
             }
-            (Some(_), None) => Bytes::copy_from_slice(self.change.key),
-            (Some(_), Some(place)) => place.clone(),
+            // In a fast queue, a watch for each turn would use up the rounds that a node's watches share.
+            (Some(rank), Some(_), Some(turn)) if turn < BUSY_TIME => {
+                let pause = (turn * rank).min(PATIENCE) / 2;
+                return backend.sleep(pause.min(limit)).await;
+            }
+            (Some(_), None, _) => Bytes::copy_from_slice(self.change.key),
+            (Some(_), Some(place), _) => place.clone(),
         };
         select(pin!(changed(watched, seen.at)), backend.sleep(limit)).await;
     }

@@ -7,15 +7,36 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use futures::TryStreamExt;
+use futures::future::BoxFuture;
 
 use super::lease::Lease;
+use super::watch::{WatchLimits, watch_within};
 use super::{TxnClient, TxnResult, WatchEvent, WatchOptions};
-use crate::Timestamp;
+use crate::{Scan, Timestamp};
 
 /// The pause before each watch. A lock that is held for less needs none.
 const PAUSE: Duration = Duration::from_millis(250);
 /// The pause after a watch has failed.
 const FAILURE_PAUSE: Duration = Duration::from_secs(5);
+/// How long the watch runs no round while the stores report no change.
+const IDLE_TIME: Duration = Duration::from_secs(30);
+
+/// Lets a watch idle, so that a lock that is held for hours costs little more than its renewals.
+struct Idle;
+
+impl WatchLimits for Idle {
+    fn next_round(&mut self) -> BoxFuture<'_, ()> {
+        Box::pin(async {})
+    }
+
+    fn idle_time(&mut self) -> Duration {
+        IDLE_TIME
+    }
+
+    fn resize(&mut self, _: usize) -> TxnResult<()> {
+        Ok(())
+    }
+}
 
 /// Calls `doubt` whenever the lock with this token may have been taken away. Only a renewal can tell,
 /// so a watch that fails or stalls never ends a lock.
@@ -45,8 +66,8 @@ async fn follow(
         since,
         ..WatchOptions::default()
     };
-    let end = strata_keys::successor(key);
-    let mut events = client.watch_range(key, &end, options).await?;
+    let range = Scan::range(key, strata_keys::successor(key));
+    let mut events = watch_within(client, range, options, Some(Box::new(Idle))).await?;
     if since.is_none() {
         doubt();
     }

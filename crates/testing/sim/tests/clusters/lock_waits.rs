@@ -311,16 +311,21 @@ fn long_queue_passes_the_lock_on_in_order_and_without_a_pause() {
 
 #[test]
 fn many_dead_waiters_cost_little_more_than_one() {
-    // With 100, the queue is full, and the live waiter has no place.
-    for (dead, delay_max) in [(30, SECOND * 5 / 4), (100, SECOND * 7 / 4)] {
+    // With 100, the live waiter has no place, and notices a later release only by polling.
+    for (dead, held, polled) in [(30, PROMPT, 0), (100, Duration::ZERO, 0), (100, PROMPT, 5)] {
+        let delay_max = SECOND * polled + SECOND * 5 / 4;
         run(&mut cluster(0), dead + 2, |scene| async move {
             let token = leave_dead_waiters(&scene, &Vec::from_iter(1..=dead)).await;
             let release = async {
-                scene.clock.sleep(PROMPT).await;
+                scene.clock.sleep(held).await;
                 scene.clients[0].release_lock(KEY, token).await.unwrap();
                 scene.clock.now()
             };
-            let (released, acquired) = join(release, scene.acquire(dead + 1, HOUR)).await;
+            let acquire = async {
+                scene.clock.sleep(PROMPT / 2).await;
+                scene.acquire(dead + 1, HOUR).await
+            };
+            let (released, acquired) = join(release, acquire).await;
             let waited = scene.clock.now() - released;
             assert!(
                 acquired.is_ok() && waited < delay_max + PROMPT,
