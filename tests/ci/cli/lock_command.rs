@@ -173,7 +173,7 @@ async fn command_ends_when_its_lock_is_deleted_long_before_a_renewal() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn import_spares_a_held_lock_but_not_data_of_the_same_form() {
+async fn import_ends_and_revives_no_lock_but_writes_data_of_the_same_form() {
     let (cluster, dir) = (one_node().await, tempfile::tempdir().unwrap());
     let client = TxnClient::new(cluster.client().await.scheduler().clone());
     let run = |line: &str| start(&cluster, line, &[]).wait().expect(0);
@@ -182,15 +182,22 @@ async fn import_spares_a_held_lock_but_not_data_of_the_same_form() {
         format!(r#"{{"owner":"{owner}","token":"8817263549102938475","expires_ms":9000000000000}}"#)
     };
     let first = client.acquire_lock(b"job", "first", ttl).await.unwrap();
+    let expired = format!(r#"{{"owner":"dead","token":"{first}","expires_ms":1}}"#);
+    run(&format!("txn put old {expired}"));
     run(&format!("txn put login {}", login("ann")));
     run(&format!("txn export {}", file.display()));
     client.release_lock(b"job", first).await.unwrap();
-    let second = client.acquire_lock(b"job", "second", ttl).await.unwrap();
+    let second = client.acquire_lock(b"old", "second", ttl).await.unwrap();
     run(&format!("txn put login {}", login("bob")));
 
-    let stderr = run(&format!("txn import {}", file.display())).stderr;
-    assert!(stderr.contains("job is a lock that is held"), "{stderr}");
-    client.renew_lock(b"job", second, ttl).await.unwrap();
+    let imported = run(&format!("txn import {}", file.display()));
+    assert_eq!(imported.stdout, "1 row imported\n");
+    assert!(
+        imported.stderr.contains("locks in use: job, old"),
+        "{imported:?}"
+    );
+    assert_eq!(client.lock_holder(b"job").await, Ok(None));
+    client.renew_lock(b"old", second, ttl).await.unwrap();
     assert_eq!(run("txn get login").stdout.trim(), login("ann"));
 }
 

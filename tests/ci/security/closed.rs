@@ -94,6 +94,9 @@ async fn cluster_from_init_enforces_grants_from_its_first_request() {
         "user add photos",
         "user grant photos --prefix photos/",
         "keyspace create taken",
+        "keyspace create old",
+        "user add old",
+        "user grant old --keyspace old",
         // An interrupted `tenant add` can have left this.
         "user add blog",
         "keyspace create blog",
@@ -101,7 +104,7 @@ async fn cluster_from_init_enforces_grants_from_its_first_request() {
     ] {
         prints(dir, &format!("strata {change}"), "").await;
     }
-    for name in ["shop", "photos", "admin", "taken", "DEFAULT"] {
+    for name in ["shop", "photos", "admin", "taken", "old", "DEFAULT"] {
         let refused = shell(dir, &format!("strata tenant add {name}")).expect(3);
         assert!(refused.stdout.is_empty() && refused.stderr.contains("exists: choose another"));
     }

@@ -28,8 +28,8 @@ fn role() -> impl TypedValueParser<Value = Role> {
 pub enum TenantCommand {
     /// Give an application a keyspace and a user of the same name, and print a token for it.
     ///
-    /// This combines `keyspace create`, `user add`, `user grant` and `token create`. If it is
-    /// interrupted, repeat it. Remove a tenant with `user remove` and `keyspace delete`.
+    /// This combines `keyspace create`, `user add`, `user grant` and `token create`. It refuses a name
+    /// that is in use. Remove a tenant with `user remove` and `keyspace delete`.
     #[command(after_help = "Examples:
   strata tenant add blog > blog.token
   strata tenant add trial --ttl 30d")]

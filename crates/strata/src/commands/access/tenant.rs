@@ -1,12 +1,12 @@
 //! `strata tenant add`: creates an application's keyspace, user, grant and token.
 
-use strata_access::{find_keyspace, has_expired};
+use strata_access::find_keyspace;
 use strata_proto::keyspacepb::KeyspaceState;
 use strata_proto::stratapb::change_access_request::Change;
 use strata_proto::stratapb::change_grant::Keys;
 use strata_proto::stratapb::change_keyspace_request::Action;
 use strata_proto::stratapb::{
-    AccessPolicy, AddUser, ChangeGrant, ChangeKeyspaceRequest, Grant, Role, User, grant,
+    AccessPolicy, AddUser, ChangeGrant, ChangeKeyspaceRequest, Role, User, grant,
 };
 
 use super::{failure, send, token};
@@ -19,7 +19,7 @@ use crate::output;
 pub async fn run(global: &Global, TenantCommand::Add { name, ttl }: TenantCommand) -> Outcome {
     let admin = connect(global).await?.admin();
     let policy = admin.access(false).await?.policy.unwrap_or_default();
-    if let Some(reason) = clash(&policy, &name, jiff::Timestamp::now().as_second()) {
+    if let Some(reason) = clash(&policy, &name) {
         return Err(Failure::error(format!(
             "{reason}: choose another name, or use `strata user grant` and `strata token create`"
         )));
@@ -50,17 +50,14 @@ pub async fn run(global: &Global, TenantCommand::Add { name, ttl }: TenantComman
 
 /// Returns why a name is taken, unless only an interrupted command can have taken it. A new token must not
 /// get another user's rights, or another application's data.
-fn clash(policy: &AccessPolicy, name: &str, now: i64) -> Option<String> {
+fn clash(policy: &AccessPolicy, name: &str) -> Option<String> {
     let keyspace = find_keyspace(policy, name);
     let own = keyspace.as_ref().map(|it| grant::Keys::KeyspaceId(it.id));
-    let is_own = |grant: &Grant| grant.keys == own;
-    let is_shared = |user: &User| user.name != name && user.grants.iter().any(is_own);
+    let is_shared = |user: &User| user.grants.iter().any(|grant| grant.keys == own);
     let user = policy.users.iter().find(|user| user.name == name);
     let is_in_use = user.is_some_and(|user| {
-        let mut tokens = policy.tokens.iter();
-        user.role() != Role::Client
-            || user.grants.iter().any(|it| !is_own(it) || it.read_only)
-            || tokens.any(|token| token.user == name && !has_expired(token, now))
+        let has_token = policy.tokens.iter().any(|token| token.user == name);
+        user.role() != Role::Client || !user.grants.is_empty() || has_token
     });
     if is_in_use {
         return Some(format!("user {name:?} exists"));

@@ -162,3 +162,19 @@ pub fn check_etcd(envelope: &[u8]) -> Result<(), String> {
     }
     Ok(())
 }
+
+/// Checks that the first rows of etcd have values.
+///
+/// # Errors
+/// None has. An export with `--keys-only` would otherwise blank all its keys.
+pub fn check_values(head: &[u8]) -> Result<(), String> {
+    let head = String::from_utf8_lossy(head);
+    if head.contains(r#""version""#) && !head.contains(r#""value""#) {
+        return Err(
+            "it has no values: export it without --keys-only, or if they are all empty, \
+            import the output of jq '.kvs[].value //= \"\"'"
+                .into(),
+        );
+    }
+    Ok(())
+}

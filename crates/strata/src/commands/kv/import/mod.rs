@@ -27,6 +27,7 @@ mod foreign;
 mod input;
 mod layout;
 mod lines;
+mod locks;
 mod records;
 mod suspects;
 mod table;
@@ -36,7 +37,7 @@ use super::rows::{self, Row};
 use super::space::{Connection, Space};
 use crate::args::{Dialect, Global, ImportArgs, Rows};
 use crate::exit::{Failure, Outcome};
-use crate::{output, signals, text};
+use crate::{output, signals};
 use bytes::Bytes;
 use checkpoint::{Checkpoint, Written};
 use indicatif::ProgressBar;
@@ -46,8 +47,6 @@ use records::Records;
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::time::Duration;
-use strata_client::internal::{LOCK_TTL_MAX, expired_lock};
-use strata_client::txn::LockError;
 use strata_client::{Error, Transaction, TxnError};
 use table::Table;
 
@@ -107,15 +106,22 @@ pub async fn run(global: &Global, space: Space<'_>, args: &ImportArgs) -> Outcom
         biased;
         Ok(()) = tokio::signal::ctrl_c(), if catches => {
             import.bar.finish_and_clear();
+            records.skipped(&args.file).iter().for_each(|note| output::note(note));
             output::alert(&import.stop_line("interrupted"));
             signals::die_of(Signal::SIGINT)
         }
         result = import.all(&mut input, &mut records) => result,
     };
     import.bar.finish_and_clear();
-    result?;
-    for note in records.notes(&args.file) {
+    // A resumed import does not read the skipped rows again, so they are reported after an error too.
+    if let Some(note) = records.skipped(&args.file) {
         output::note(&note);
+    }
+    result?;
+    if let Records::Table(table) = &records {
+        for note in table.notes(&args.file) {
+            output::note(&note);
+        }
     }
     if let Some(checkpoint) = &import.checkpoint {
         checkpoint.remove()?;
@@ -262,62 +268,43 @@ impl Import<'_> {
     async fn write(&mut self, upto: Position) -> Outcome {
         let batch = std::mem::take(&mut self.batch);
         match self.put(&batch.rows).await {
-            Ok(()) => {}
+            Ok(count) => self.written.rows += count,
             Err(WriteError::Refused(_)) => return self.find_refused(batch).await,
             Err(WriteError::Stopped(error)) => return Err(self.stopped(&error)),
         }
-        self.written.rows += batch.rows.len() as u64;
         self.written.upto = upto;
         self.bar.set_message(format!("{} rows", self.written.rows));
         self.save();
         Ok(())
     }
 
-    async fn put(&self, rows: &[(u64, Row)]) -> Result<(), WriteError> {
+    /// Writes rows, and returns how many were not skipped.
+    async fn put(&self, rows: &[(u64, Row)]) -> Result<u64, WriteError> {
         if self.connection.space.is_txn {
             let put_all = async |txn: &mut Transaction| {
-                for (_, row) in rows {
+                let spared = locks::spared(txn, rows).await?;
+                for (_, row) in rows.iter().filter(|(_, row)| !spared.contains(&row.key)) {
                     let (key, value) = (&row.key, row.value.clone());
-                    if self.is_held_lock(row).await? {
-                        continue;
-                    }
                     match Duration::from_secs(row.ttl_seconds) {
                         Duration::ZERO => txn.put(key, value).await?,
                         ttl => txn.put_with_ttl(key, value, ttl).await?,
                     }
                 }
-                Ok(())
+                Ok(spared)
             };
-            return Ok(self.connection.commit(put_all).await?);
+            let spared = self.connection.commit(put_all).await?;
+            if let Some(warning) = locks::warning(&spared) {
+                self.bar.suspend(|| output::note(&warning));
+            }
+            return Ok((rows.len() - spared.len()) as u64);
         }
+        let count = rows.len() as u64;
         let rows = rows
             .iter()
             .map(|(_, row)| (row.key.clone(), row.value.clone(), row.ttl_seconds));
-        Ok(self
-            .connection
-            .raw
-            .batch_put_with_ttls(rows.collect())
-            .await?)
-    }
-
-    /// Returns whether a row is an exported lock that somebody holds now. The old record would end that
-    /// hold without a word, and give the lock a second holder.
-    async fn is_held_lock(&self, row: &Row) -> Result<bool, TxnError> {
-        if expired_lock(&row.value).is_none() {
-            return Ok(false);
-        }
-        let holder = match self.connection.txn().lock_holder(&row.key).await {
-            Err(LockError::Txn(error)) => return Err(error),
-            holder => holder.ok().flatten(),
-        };
-        // A record that lasts longer than any lock is an application's data of the same form.
-        let is_held = holder.is_some_and(|holder| holder.time_left <= LOCK_TTL_MAX);
-        if is_held {
-            let key = text::escape(&row.key);
-            let warning = format!("warning: {key} is a lock that is held, so it stays as it is");
-            self.bar.suspend(|| output::note(&warning));
-        }
-        Ok(is_held)
+        let raw = &self.connection.raw;
+        raw.batch_put_with_ttls(rows.collect()).await?;
+        Ok(count)
     }
 
     /// Writes a batch row by row until the store refuses a row. The returned error names that row's
@@ -325,7 +312,7 @@ impl Import<'_> {
     async fn find_refused(&mut self, batch: Batch) -> Outcome {
         for (rows, (line, row)) in (self.written.rows..).zip(batch.rows) {
             match self.put(&[(line, row)]).await {
-                Ok(()) => {}
+                Ok(_) => {}
                 Err(WriteError::Refused(error)) => return Err(self.bad_row(line, &error, rows)),
                 Err(WriteError::Stopped(error)) => return Err(self.stopped(&error)),
             }

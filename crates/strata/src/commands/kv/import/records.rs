@@ -1,6 +1,6 @@
 //! Reads rows from an input, each with the number of its first line.
 
-use super::foreign::{Foreign, check_etcd};
+use super::foreign::{Foreign, check_etcd, check_values};
 use super::input::{Input, ROW_BYTES_MAX};
 use super::table::Table;
 use super::tsv::{take_line, too_long};
@@ -38,6 +38,7 @@ impl Records {
             let text = take_envelope(input)?;
             let rest = input.fill()?.first().map_or(&b""[..], |_| b"[]}");
             check_etcd(&[&text, rest].concat())
+                .and_then(|()| check_values(input.head()))
                 .map_err(|reason| Failure::error(format!("{}: {reason}", input.name())))?;
             envelope = Some(text);
         }
@@ -63,11 +64,11 @@ impl Records {
         }
     }
 
-    /// Returns what the user should know about the rows that were read.
-    pub fn notes(&self, file: &str) -> Vec<String> {
+    /// Describes what was skipped in the rows of another store, if anything.
+    pub fn skipped(&self, file: &str) -> Option<String> {
         match self {
-            Records::Json(json) => Vec::from_iter(json.foreign.iter().flat_map(|it| it.note(file))),
-            Records::Table(table) => table.notes(file),
+            Records::Json(json) => json.foreign.as_ref()?.note(file),
+            Records::Table(table) => table.redis.as_ref()?.0.note(file),
         }
     }
 }

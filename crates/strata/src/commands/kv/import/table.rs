@@ -37,7 +37,7 @@ pub struct Table {
     first_repetition: Option<u64>,
     suspects: Suspects,
     /// For rows of Redis, the name of the column with the expiry.
-    redis: Option<(Foreign, &'static str)>,
+    pub redis: Option<(Foreign, &'static str)>,
 }
 
 impl Table {
@@ -56,7 +56,10 @@ impl Table {
         }
         let lines = Splitter::csv(input, separator).preview(input);
         let find = |name| Some((name, layout::column(layout.preamble.last()?, name)?));
-        let expiries = Vec::from_iter(EXPIRY_FIELDS.into_iter().filter_map(find));
+        let mut expiries = Vec::from_iter(EXPIRY_FIELDS.into_iter().filter_map(find));
+        if let Some(named) = layout.ttl.filter(|_| args.columns.is_some()) {
+            expiries.retain(|(_, column)| *column == named);
+        }
         let redis = match (Foreign::of(args.dialect), &expiries[..]) {
             (Some(foreign), &[(name, column)]) => {
                 layout.ttl = Some(column);
@@ -274,7 +277,6 @@ impl Table {
             .chain(repeated)
             .chain(self.suspects.warnings());
         let mut notes = Vec::from_iter(warnings.map(|text| format!("warning: {file}: {text}")));
-        notes.extend(self.redis.iter().flat_map(|(it, _)| it.note(file)));
         if self.expiring > 0 {
             notes.push(format!(
                 "{file}: {} will expire, because the third column is a TTL in seconds",

@@ -15,7 +15,7 @@ fn notes(content: &str, dialect: &str) -> String {
     let opened = open("-", content.as_bytes(), &["--dialect", dialect]);
     let (mut input, mut records, hex) = opened.map_err(message).unwrap();
     while let Ok(Some(_)) = records.next(&mut input, hex) {}
-    records.notes("-").concat()
+    records.skipped("-").unwrap_or_default()
 }
 
 fn refusal(name: &str, content: &str, dialect: &str) -> String {
@@ -41,6 +41,7 @@ fn partial_or_other_export_is_not_taken_for_that_of_etcd() {
     for (content, cause) in [
         (format!("{{{HEADER},{KVS},\"more\":true}}"), "lacks keys"),
         (format!("{{{HEADER},\"count\":3}}"), "lacks keys"),
+        (whole.replace("value", "other"), "without --keys-only"),
         (whole.repeat(2), "not one whole output"),
         (whole.replace("L2E=", "/a"), "the key is not base64"),
         (format!("{{{HEADER},\"leases\":[]}}]"), "not one whole"),
@@ -51,7 +52,7 @@ fn partial_or_other_export_is_not_taken_for_that_of_etcd() {
     }
     for cut in 0..whole.len() {
         let found = refusal("-", &whole[..cut], "etcd");
-        let causes = ["not one whole", "truncated", "not a row"];
+        let causes = ["not one whole", "truncated", "not a row", "no values"];
         assert!(causes.iter().any(|it| found.contains(it)), "{cut}: {found}");
     }
     let rows = imported("-", whole.as_bytes(), &[]).unwrap();
