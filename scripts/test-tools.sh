@@ -2,7 +2,7 @@
 # Installs the named test tools if they are missing, and fails if it cannot. Of Go, Java with Maven, and
 # Python, it only checks the version.
 #
-#   scripts/test-tools.sh nextest|chromium|clang-tidy-22|promtool|go|java|python3|python3.11|minio|haproxy|nginx|openapi-generator|actionlint|cargo-deny|systemd-analyze|llvm-profdata...
+#   scripts/test-tools.sh nextest|chromium|clang-tidy-22|promtool|go|java|python3|python3.11|urllib3|minio|haproxy|nginx|openapi-generator|actionlint|cargo-deny|systemd-analyze|llvm-profdata...
 set -euo pipefail
 
 cache=${STRATA_CACHE:-$HOME/.cache/strata}
@@ -10,6 +10,8 @@ nextest_version=0.9.132
 deny_version=0.19.0
 semver_checks_version=0.52.0
 actionlint_version=1.7.12
+urllib3_version=2.8.1
+flit_version=4.2.0
 schemathesis_version=4.32.5
 openapi_generator_version=7.29.0
 minio_version=2025.01.20.14.49.07
@@ -105,6 +107,19 @@ install_openapi_generator() {
     chmod +x "$cache"/bin/openapi-{generator,python}
 }
 
+# The library of clients/python, and wheels with which that package installs without a network.
+install_urllib3() {
+    local dir=$cache/python-client wanted=("urllib3==$urllib3_version" "flit_core==$flit_version")
+    local pip=("$scratch/venv/bin/pip" --quiet --disable-pip-version-check)
+    [ "$(cat "$dir/VERSIONS" 2>/dev/null)" != "${wanted[*]}" ] || return 0
+    echo "test tools: installing urllib3" >&2
+    rm -rf "$dir"
+    python3 -m venv "$scratch/venv"
+    "${pip[@]}" download --dest "$dir/wheels" "${wanted[@]}"
+    "${pip[@]}" install --no-index --find-links "$dir/wheels" --target "$dir/lib" urllib3
+    echo "${wanted[*]}" >"$dir/VERSIONS"
+}
+
 install_schemathesis() {
     local venv=$cache/schemathesis-$schemathesis_version
     if [ ! -x "$venv/bin/schemathesis" ]; then
@@ -153,6 +168,7 @@ for tool; do
         ;;
     haproxy | nginx) "$tool" -v &>/dev/null || install_proxy "$tool" ;;
     openapi-generator) install_openapi_generator ;;
+    urllib3) install_urllib3 ;;
     schemathesis) install_schemathesis ;;
     llvm-profdata) install_profdata ;;
     minio) install_minio ;;

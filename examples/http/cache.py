@@ -1,30 +1,20 @@
-"""Keeps a copy of the UTF-8 keys with a prefix in memory, and prints it when it changes.
+"""Keeps a copy of the keys with a prefix in memory: cache.py URLS PREFIX."""
 
-python3 cache.py http://localhost:2379 PREFIX
-
-The keys must fit in one page: 1,000 keys and 1 MiB. For more, follow `next`, or use a watch.
-"""
-
-import json
 import sys
 from collections.abc import Iterator
 
-from strata_http import Api, Json
+import stratakv
 
 
-def follow(api: Api, prefix: str, version: str = "") -> Iterator[Json]:
-    """Yields a snapshot of the keys at the start, and after changes."""
-    while True:
-        if page := api.repeat("GET", "txn", prefix=prefix, limit="1000", after=version):
-            assert not page["next"], "the keys exceed one page"
-            version = page["version"]
-            yield {item["key"]: item["value"] for item in page["items"]}
+def follow(db: stratakv.Database, prefix: str) -> Iterator[dict[bytes, bytes]]:
+    """Yields all keys at the start, and after each commit."""
+    cache: dict[bytes, bytes] = {}
+    for commit in db.watch(prefix, snapshot=True):
+        merged = commit.changes if commit.is_snapshot else cache | commit.changes
+        cache = {key: value for key, value in merged.items() if value is not None}
+        yield cache
 
 
 if __name__ == "__main__":
-    url, prefix = sys.argv[1:]
-    printed = ""
-    for text in map(json.dumps, follow(Api(url), prefix)):
-        if text != printed:
-            print(text, flush=True)
-            printed = text
+    for keys in follow(stratakv.connect(sys.argv[1]), sys.argv[2]):
+        print(keys, flush=True)

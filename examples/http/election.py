@@ -1,29 +1,18 @@
-"""Elects one of several processes. `GET /api/lock/NAME` shows the leader's address as `value`.
+"""Elects one of several processes: election.py URLS NAME ADDRESS.
 
-python3 election.py http://localhost:2379 NAME ADDRESS
+`GET /api/lock/NAME` shows the leader's address as `value`.
 """
 
 import sys
-import time
-import uuid
-from collections.abc import Iterator
+from contextlib import suppress
 
-from strata_http import Api, ApiError, Json
+import stratakv
 
-
-def lead(api: Api, name: str, address: str = "") -> Iterator[Json]:
-    """Campaigns forever. While it holds the lock, yields the check that fences a write."""
-    request = {"owner": uuid.uuid4().hex, "value": address, "ttl": 5, "wait": 10}
-    while True:
-        try:
-            # The same request waits for the lock, and then renews it.
-            yield {"lock": name, **api.repeat("POST", "lock/", request, key=name)}
-            time.sleep(1.5)
-        except ApiError as error:
-            if error.code != "lock-held":
-                raise
-
-
-if __name__ == "__main__":
-    for fence in lead(Api(sys.argv[1]), *sys.argv[2:]):
-        print("leading with token", fence["token"], flush=True)
+urls, name, address = sys.argv[1:]
+db = stratakv.connect(urls)
+while True:
+    with suppress(stratakv.LockLost, stratakv.Unavailable), db.lock(name, value=address) as lock:
+        # A leader passes its lock to each transaction, so a deposed one cannot write.
+        db.transact(lambda tx: tx.add(f"{name}/terms"), lock=lock)
+        print("leading with token", lock.token, flush=True)
+        lock.wait_lost()

@@ -1,23 +1,20 @@
-"""A service registry, in which an instance is listed for as long as it renews a lock.
+"""Lists the instances of a service, or registers one: registry.py URLS SERVICE [ADDRESS].
 
-python3 registry.py http://localhost:2379 SERVICE ADDRESS    registers an instance
-python3 registry.py http://localhost:2379 SERVICE            prints the addresses when they change
+Locks expire during an outage of the cluster. After one, keep your last list for a TTL (15 s).
 """
 
 import sys
-import time
 import uuid
+from contextlib import suppress
 
-from strata_http import Api
+import stratakv
 
-api, service, version = Api(sys.argv[1]), sys.argv[2], ""
-instance = uuid.uuid4().hex
-while len(sys.argv) > 3:
-    request = {"owner": instance, "value": sys.argv[3], "ttl": 5}
-    api.repeat("POST", "lock/", request, key=f"{service}/{instance}")
-    time.sleep(1.5)
+db, prefix = stratakv.connect(sys.argv[1]), f"{sys.argv[2]}/"
 while True:
-    # After 10 s without a change, the response is an empty 304.
-    if found := api.repeat("GET", "lock", prefix=f"{service}/", after=version):
-        version = found["version"]
-        print(*sorted(item["value"] for item in found["items"]), flush=True)
+    with suppress(stratakv.LockLost, stratakv.Unavailable):
+        if len(sys.argv) > 3:
+            with db.lock(prefix + uuid.uuid4().hex, value=sys.argv[3]) as lock:
+                lock.wait_lost()
+        else:
+            for holders in db.holders(prefix):
+                print(*sorted(holders.values()), flush=True)

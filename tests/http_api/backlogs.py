@@ -15,8 +15,7 @@ from functools import partial
 from http.client import HTTPConnection, HTTPResponse
 from itertools import islice, takewhile
 
-from strata_http import put
-from support import MIB, Client, equal, eventually
+from support import MIB, Client, equal, eventually, put
 from watches import changes, written
 
 IS_SOAK = "SOAK" in os.environ

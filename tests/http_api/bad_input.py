@@ -3,8 +3,7 @@
 from dataclasses import replace
 from typing import Any
 
-from strata_http import put
-from support import MIB, Client, equal, routes
+from support import MIB, Client, equal, put, routes
 
 
 def test_errors_name_the_parameter_or_field(api: Client) -> None:

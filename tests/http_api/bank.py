@@ -16,13 +16,13 @@ import uuid
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
-from typing import Any
 from urllib.parse import urlsplit
 
 from cache import follow
-from strata_http import Api, ApiError, Json, put, unchanged
-from support import Client, equal, eventually
-from transfer import commit
+from recipes import connect
+from stratakv import Database, Transaction, Unavailable
+from stratakv._transport import Exchange, Node
+from support import Client, Json, equal, eventually
 
 ACCOUNTS = [f"account-{number:02}" for number in range(40)]
 TOTAL = 100 * len(ACCOUNTS)
@@ -62,24 +62,22 @@ def haproxy(urls: list[str]) -> Iterator[str]:
                 process.kill()
 
 
-class Teller(Api):
-    """Makes one transaction. Injects unknown outcomes, because faults cause them only by chance."""
+class Detour(Node):
+    """Sends the first transfer elsewhere, and loses its response. Faults do so only by chance."""
 
-    detour: Api | None = None
-    loses_response = False
-    was_unknown = False
+    def __init__(self, usual: Node, url: str, timeout: float) -> None:
+        super().__init__(usual.url, None, None)
+        self.other: Node | None = Node(urlsplit(url), None, None)
+        self.timeout = timeout
 
-    def call(self, method: str, path: str, body: Any = None, **query: str) -> Json:
-        if self.was_unknown or "put" not in body:
-            return super().call(method, path, body, **query)
-        try:
-            response = Api.call(self.detour or self, method, path, body, **query)
-            if self.loses_response:
-                raise ApiError({"code": "unknown"})
-            return response
-        except ApiError as error:
-            self.was_unknown = error.code == "unknown"
-            raise
+    @contextmanager
+    def open(self, method: str, target: str, body: bytes | None, timeout: float) -> Exchange:
+        if self.other and b"receipt/" in (body or b""):
+            other, self.other = self.other, None
+            with other.open(method, target, body, self.timeout):
+                raise Unavailable("unreachable", "the test has lost the response")
+        with super().open(method, target, body, timeout) as response:
+            yield response
 
 
 def check_total(accounts: Json) -> None:
@@ -93,41 +91,48 @@ class Bank:
         self.prefix = prefix
         self.stopping = threading.Event()
         self.receipts: set[str] = set()
-        self.settled: list[bool] = []
         self.cache: Json = {}
         self.watch_error: Exception | None = None
 
-    def transfer(self, teller: Teller, name: str, keys: list[str]) -> None:
-        marker, *accounts = teller.get(f"{self.prefix}marker/{name}", *keys)
+    def transfer(self, db: Database, keys: list[str]) -> None:
+        """Raises its receipt to 1, so that a second commit would show."""
         receipt = f"{self.prefix}receipt/{uuid.uuid4().hex}"
-        puts = [put(receipt, name)]
-        amount = random.randrange(100)
-        for account in accounts:
-            balance, count = map(int, account["value"].split())
-            amount = -amount
-            puts.append(put(account["key"], f"{balance + amount} {count + 1}"))
-        committed = commit(teller, marker, [*map(unchanged, accounts)], puts)
-        if committed:
-            self.receipts.add(receipt)
-        if teller.was_unknown:
-            self.settled.append(committed)
 
-    def work(self, name: str) -> None:
+        def move(tx: Transaction) -> None:
+            amount = random.randrange(100)
+            for key, account in zip(keys, tx.get_many(keys), strict=True):
+                balance, count = map(int, (account or b"").split())
+                amount = -amount
+                tx.put(key, f"{balance + amount} {count + 1}")
+            tx.add(receipt)
+
+        db.transact(move)
+        self.receipts.add(receipt)
+
+    def transfer_with_detour(self, url: str, timeout: float, keys: list[str]) -> None:
+        db = connect(self.url)
+        detour = Detour(db._transport.node, url, timeout)
+        db._transport.node = db._transport.nodes[0] = detour
+        self.transfer(db, keys)
+        assert not detour.other
+
+    def work(self) -> None:
+        self.transfer_with_detour(self.url, 5, random.sample(ACCOUNTS, 2))
+        db = connect(self.url)
         while not self.stopping.is_set():
-            teller = Teller(self.url)
-            teller.loses_response = True not in self.settled
-            self.transfer(teller, name, random.sample(ACCOUNTS, 2))
+            self.transfer(db, random.sample(ACCOUNTS, 2))
 
     def audit(self) -> None:
+        db = connect(self.url)
         while not self.stopping.wait(0.2):
-            items = Api(self.url).repeat("GET", "txn", prefix="account-")["items"]
-            check_total({item["key"]: item["value"] for item in items})
+            check_total({key.decode(): value.decode() for key, value in db.scan("account-")})
 
-    def watch(self, api: Api) -> None:
+    def watch(self) -> None:
         try:
-            for cache in follow(api, "account-"):
-                check_total(cache)
-                self.cache = dict(cache)
+            for cache in follow(connect(self.url), "account-"):
+                accounts = {key.decode(): value.decode() for key, value in cache.items()}
+                check_total(accounts)
+                self.cache = accounts
         except Exception as error:
             self.watch_error = error
             raise
@@ -136,14 +141,15 @@ class Bank:
         check_total(api.scan("txn", "prefix=account-"))
         eventually(lambda: self.watch_error or self.cache == api.scan("txn", "prefix=account-"))
         equal(self.watch_error, None)
-        equal(set(api.scan("txn", f"prefix={self.prefix}receipt/")) ^ self.receipts, set())
+        receipts = api.scan("txn", f"prefix={self.prefix}receipt/")
+        equal((set(receipts) ^ self.receipts, set(receipts.values())), (set(), {"1"}))
 
 
 def test_totals_hold_and_outcomes_are_settled(api: Client) -> None:
     with haproxy(api.urls) as url, ThreadPoolExecutor(TELLERS + 1) as pool:
         bank = Bank(url, api.prefix)
-        threading.Thread(target=bank.watch, args=[Api(url)], daemon=True).start()
-        workers = [pool.submit(bank.work, str(number)) for number in range(TELLERS)]
+        threading.Thread(target=bank.watch, daemon=True).start()
+        workers = [pool.submit(bank.work) for _ in range(TELLERS)]
         workers.append(pool.submit(bank.audit))
 
         def transfers() -> int:
@@ -160,11 +166,8 @@ def test_totals_hold_and_outcomes_are_settled(api: Client) -> None:
             eventually(lambda: bank.cache)
             for line in iter(input, "stop"):
                 if line.startswith("frozen"):
-                    teller = Teller(url)
-                    teller.detour = Api(api.urls[int(line.split()[1]) - 1], timeout=1)
                     # Without accounts, only the marker can reject it when the node resumes.
-                    bank.transfer(teller, "late", [])
-                    assert teller.was_unknown
+                    bank.transfer_with_detour(api.urls[int(line.split()[1]) - 1], 1, [])
                 progress()
                 print("done", flush=True)
         finally:
@@ -172,5 +175,4 @@ def test_totals_hold_and_outcomes_are_settled(api: Client) -> None:
         for worker in workers:
             worker.result()
         bank.check(api)
-        equal(set(bank.settled), {True, False})
-        print(f"{len(bank.receipts)} transfers, {len(bank.settled)} unknown outcomes")
+        print(f"{len(bank.receipts)} transfers")

@@ -6,8 +6,7 @@ from dataclasses import replace
 from urllib.parse import quote
 
 from pages import browse
-from strata_http import put
-from support import Client, equal
+from support import Client, equal, put
 
 
 def test_folders_are_skipped_and_pages_omit_no_key(api: Client) -> None:

@@ -6,8 +6,7 @@ from dataclasses import replace
 from functools import partial
 
 import logins
-from recipes import run
-from strata_http import Api
+from recipes import connect
 from support import Client, equal, eventually
 
 
@@ -98,19 +97,18 @@ def test_missing_key_gets_a_hint_only_if_the_other_kind_has_it(api: Client) -> N
 
 
 def test_recipe_limits_each_user_until_the_logout(api: Client) -> None:
-    app, client = api.prefix, Api(api.urls[0])
-    [token] = run(api, f"logins.py {app} login alice")
-    equal(run(api, f"logins.py {app} request {token}"), ["alice"])
-    run(api, f"logins.py {app} logout {token}")
-    equal(run(api, f"logins.py {app} request {token}"), ["unknown"])
-    equal([logins.is_allowed(client, app, "bob", 900) for _ in range(6)], [True] * 5 + [False])
-    equal(run(api, f"logins.py {app} request {logins.log_in(client, app, 'bob')}"), ["limited"])
-    assert logins.is_allowed(client, app, "carol")
+    db, alice, bob = connect(api.urls), f"{api.prefix}alice", f"{api.prefix}bob"
+    token = logins.log_in(db, alice)
+    equal(logins.user_of(db, token), alice.encode())
+    db.delete(logins.key_of(token))
+    equal(logins.user_of(db, token), None)
+    equal([logins.is_allowed(db, bob, seconds=900) for _ in range(6)], [True] * 5 + [False])
+    assert logins.is_allowed(db, alice)
 
 
 def test_recipe_ends_logins_and_periods_although_requests_continue(api: Client) -> None:
-    app, client = api.prefix, Api(api.urls[0])
-    token = logins.log_in(client, app, "alice", 1)
-    api.txn(add=[{"key": f"{app}/rate/alice", "by": 1000, "ttl": 1}])
-    eventually(lambda: logins.is_allowed(client, app, "alice"))
-    eventually(lambda: logins.user_of(client, app, token) is None)
+    db = connect(api.urls)
+    token = logins.log_in(db, api.prefix, 1)
+    api.txn(add=[{"key": f"rate/{api.prefix}", "by": 10**6, "ttl": 1}])
+    eventually(lambda: logins.is_allowed(db, api.prefix))
+    eventually(lambda: logins.user_of(db, token) is None)

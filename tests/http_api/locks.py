@@ -8,7 +8,6 @@ from contextlib import ExitStack, closing, contextmanager
 from typing import Any
 from urllib.parse import urlsplit
 
-from strata_http import put
 from support import (
     HANG_SECONDS,
     Client,
@@ -17,6 +16,7 @@ from support import (
     equal,
     eventually,
     foreign,
+    put,
     receive,
 )
 

@@ -1,11 +1,12 @@
 """Runs nginx and HAProxy with the configurations in examples/http, and calls them over HTTP/2."""
 
 import io
+import json
 import os
 import socket
 import subprocess
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from http.client import HTTPException, HTTPMessage, parse_headers
@@ -13,8 +14,10 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
-from strata_http import Api
-from support import HANG_SECONDS, RECIPES, equal, eventually
+from recipes import connect
+from stratakv import Unavailable
+from stratakv._transport import Node, error_of
+from support import HANG_SECONDS, RECIPES, Headers, equal, eventually
 
 # Replaces the distribution's main file, whose paths only root can write.
 NGINX_MAIN = """
@@ -74,14 +77,20 @@ class Reply:
     headers: HTTPMessage
     body: bytes
 
-    def read(self) -> bytes:
+    @property
+    def data(self) -> bytes:
         return self.body
 
+    def json(self) -> Any:
+        return json.loads(self.body)
 
-def curl(method: str, url: str, body: bytes = b"", headers: dict[str, str] | None = None) -> Reply:
+
+def curl(
+    method: str, url: str, body: bytes = b"", headers: Headers = None, timeout: float = HANG_SECONDS
+) -> Reply:
     """Sends a request over HTTP/2, and accepts a compressed response."""
     args = ["curl", "-qsSi", "--http2", "--compressed", "--path-as-is", "--noproxy", "*"]
-    args += ["--cacert", CERT, "--cert", CERT, "--key", KEY, "-m", str(HANG_SECONDS)]
+    args += ["--cacert", CERT, "--cert", CERT, "--key", KEY, "-m", f"{timeout:.1f}"]
     args += ["-X", method, url, *(f"-H{name}: {value}" for name, value in (headers or {}).items())]
     args += ["--data-binary", "@-"] if body else []
     done = subprocess.run(args, input=body, capture_output=True, check=False)
@@ -93,20 +102,23 @@ def curl(method: str, url: str, body: bytes = b"", headers: dict[str, str] | Non
     return Reply(int(status), parse_headers(output), output.read())
 
 
-class Http2(Api):
-    """Runs a recipe through curl, by acting as its own connection."""
+class Http2(Node):
+    """Has a client `db` whose requests go through curl."""
 
     compressed = 0
 
-    def connect(self) -> Any:
-        return self
+    def __init__(self, url: str) -> None:
+        super().__init__(urlsplit(url), None, None)
+        self.db = connect(url)
+        self.db._transport.node = self.db._transport.nodes[0] = self
 
-    def request(self, method: str, target: str, body: str | None, headers: dict[str, str]) -> None:
-        self.reply = curl(method, self.url.geturl() + target, (body or "").encode(), headers)
-        self.compressed += self.reply.headers["Content-Encoding"] == "gzip"
-
-    def getresponse(self) -> Reply:
-        return self.reply
-
-    def close(self) -> None:
-        pass
+    @contextmanager
+    def open(self, method: str, target: str, body: bytes | None, timeout: float) -> Generator[Any]:
+        try:
+            reply: Any = curl(method, self.url.geturl() + target, body or b"", timeout=timeout)
+        except HTTPException as error:
+            raise Unavailable("unreachable", str(error)) from error
+        self.compressed += reply.headers["Content-Encoding"] == "gzip"
+        if reply.status >= 400:
+            raise error_of(reply)
+        yield reply

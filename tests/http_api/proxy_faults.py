@@ -1,4 +1,4 @@
-"""Runs all recipes behind a proxy, while the node that serves a watch fails.
+"""Runs the Python package and its recipes behind a proxy, while the node that serves a watch fails.
 
 Each test needs its own three plaintext nodes. It prints `nemesis kill|freeze|cut N` or
 `nemesis heal`, and then waits for a line of input.
@@ -10,45 +10,47 @@ import threading
 from collections import Counter
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import closing, suppress
+from dataclasses import replace
 from functools import partial
-from http.client import HTTPResponse
+from http.client import HTTPException, HTTPResponse
 
 import index
-import job_queue
-from bank import ACCOUNTS, Bank, Teller, check_total
-from election import lead
+from bank import ACCOUNTS, Bank, check_total
 from proxies import Http2, proxy
-from strata_http import TRANSIENT, Api, ApiError, Json, put
-from support import HANG_SECONDS, Client, equal, eventually
+from recipes import connect
+from stratakv import Database, LockLost, Queue
+from support import HANG_SECONDS, Client, Json, equal, eventually, put
 from transfer import transfer
 
 PAYERS = ("http1", "http2")
 FUNDS = 1_000_000
 STEPS_PER_PHASE = 2
 # What a read from the failed node returns.
-SYMPTOMS = {"kill": "ConnectionRefusedError", "freeze": "TimeoutError", "cut": "'unavailable'"}
+SYMPTOMS = {"kill": "ConnectionRefusedError", "freeze": "TimeoutError", "cut": "unavailable"}
 
 
 class Watching:
     """Follows the accounts with a watch, and records which node serves it.
 
-    The cache uses waiting reads instead, whose node is known only when they end.
+    The cache's watch does not reveal its node.
     """
 
     def __init__(self, url: str) -> None:
-        self.api = Api(url)
+        self.api = Client([url], "")
         self.node = ""
-        self.position = {"snapshot": "true"}
+        self.position = "snapshot=true"
         self.accounts: Json = {}
 
     def follow(self, stopping: threading.Event) -> None:
         while not stopping.wait(0.5):
-            try:
-                with self.api.open("GET", "watch", None, prefix="account-", **self.position) as stream:
+            with suppress(OSError, HTTPException), closing(self.api.connect()) as connection:
+                connection.request("GET", self.api.path(f"watch?prefix=account-&{self.position}"))
+                stream = connection.getresponse()
+                assert stream.status in (200, 502, 503, 504), stream.read()
+                if stream.status == 200:
                     self.node = "http://" + stream.headers["X-Upstream"].split()[-1]
                     self.read(stream, stopping)
-            except ApiError as error:
-                assert error.code in TRANSIENT, error
             self.node = ""
 
     def read(self, stream: HTTPResponse, stopping: threading.Event) -> None:
@@ -62,9 +64,10 @@ class Watching:
                 accounts[event["key"]] = event["value"]
             elif event["type"] == "resolved":
                 check_total(accounts)
-                self.accounts, self.position = dict(accounts), {"since": event["version"]}
+                self.accounts, self.position = dict(accounts), f"since={event['version']}"
             else:
-                raise ApiError({"code": "unavailable"} if event["type"] == "stalled" else event)
+                equal(event.get("code", "unavailable"), "unavailable")
+                return
 
 
 class Recipes:
@@ -77,9 +80,10 @@ class Recipes:
         self.watching = Watching(url)
         self.steps: Counter[str] = Counter()
         self.workers: dict[str, Future[None]] = {}
-        self.jobs: list[str] = []
+        self.db = connect(url)
+        self.queue = Queue(self.db, "queue", lease=3600)
+        self.jobs: list[bytes] = []
         self.tokens: set[int] = set()
-        self.fences = lead(Api(url), "service")
 
     def start(self, pool: ThreadPoolExecutor) -> None:
         def repeat(name: str, step: Callable[[], None]) -> None:
@@ -88,10 +92,10 @@ class Recipes:
                 self.steps[name] += 1
 
         steps: dict[str, Callable[[], None]] = {
-            "http1": partial(transfer, Api(self.url), "1", "http1/payer", "http1/payee", 1),
-            "http2": partial(transfer, self.http2, "2", "http2/payer", "http2/payee", 1),
-            "teller1": partial(self.contend, "1"),
-            "teller2": partial(self.contend, "2"),
+            "http1": partial(pay, self.db, "http1"),
+            "http2": partial(pay, self.http2.db, "http2"),
+            "teller1": self.contend,
+            "teller2": self.contend,
             "queue": self.push_and_drain,
             "index": self.move_order,
             "election": self.write_as_leader,
@@ -99,34 +103,30 @@ class Recipes:
         self.workers = {name: pool.submit(repeat, name, step) for name, step in steps.items()}
         self.watcher = pool.submit(self.watching.follow, self.bank.stopping)
 
-    def contend(self, name: str) -> None:
-        self.bank.transfer(Teller(self.url), name, random.sample(ACCOUNTS[:5], 2))
+    def contend(self) -> None:
+        self.bank.transfer(self.db, random.sample(ACCOUNTS[:5], 2))
 
     def push_and_drain(self) -> None:
-        job_queue.push(Api(self.url), "queue", "producer", str(self.steps["queue"]))
-        self.drain(self.steps["queue"] % job_queue.SHARDS)
-
-    def drain(self, shard: int) -> None:
-        job_queue.drain(Api(self.url), f"queue/{shard}", self.jobs.append)
+        self.queue.push(str(self.steps["queue"]))
+        while job := self.queue.claim():
+            self.jobs.append(job.value)
+            assert self.queue.finish(job)
 
     def move_order(self) -> None:
-        api, number = Http2(self.url), self.steps["index"]
-        order = {"id": "1", "customer": f"../{number}"}
-        index.save(api, "shop", order)
-        equal([*index.find(api, "shop", order["customer"])], [order])
+        order = {"id": "1", "customer": f"../{self.steps['index']}"}
+        self.http2.db.transact(lambda tx: index.save(tx, "shop", order))
+        equal(self.http2.db.transact(lambda tx: index.find(tx, "shop", order["customer"])), [order])
 
     def write_as_leader(self) -> None:
-        """A rival takes over after every third step, and the old fence must then fail."""
-        api = Api(self.url)
-        fence = next(self.fences)
-        if self.steps["election"] % 3 == 2:
-            self.fences = lead(Api(self.url), "service")
-            old, fence = fence, next(self.fences)
-            assert int(old["token"]) < int(fence["token"]), (old, fence)
-            assert not api.write(check=[old], put=[put("service/leader", "deposed")])
-        if api.write(check=[fence], put=[put("service/leader", fence["token"])]):
-            equal(api.get("service/leader")[0]["value"], fence["token"])
-            self.tokens.add(fence["token"])
+        """Each step has a new token, and its fence must fail after the release."""
+        with suppress(LockLost):
+            with self.db.lock("service") as lock:
+                assert lock.token > max(self.tokens, default=0)
+                self.db.transact(lambda tx: tx.put("service/leader", str(lock.token)), lock=lock)
+                self.tokens.add(lock.token)
+            if self.db.get("service") is None:
+                self.db.transact(lambda tx: tx.put("service/leader", "deposed"), lock=lock)
+        assert self.db.get("service/leader") != b"deposed"
 
     def check_threads(self) -> None:
         equal(self.bank.watch_error, None)
@@ -159,11 +159,13 @@ class Recipes:
             paid = self.steps[name]
             expected = {f"{name}/payer": str(FUNDS - paid), f"{name}/payee": str(100 + paid)}
             equal(api.scan("txn", f"prefix={name}/"), expected)
-        for shard in range(job_queue.SHARDS):
-            self.drain(shard)
         equal(sorted(map(int, self.jobs)), [*range(self.steps["queue"])])
         equal(len(api.scan("txn", "prefix=shop/by-customer/")), 1)
         assert self.http2.compressed and len(self.tokens) > 1, (self.http2.compressed, self.tokens)
+
+
+def pay(db: Database, name: str) -> None:
+    db.transact(lambda tx: transfer(tx, f"{name}/payer", f"{name}/payee", 1))
 
 
 def transfers(accounts: Json) -> int:
@@ -176,29 +178,32 @@ def nemesis(request: str) -> None:
     input()
 
 
-def has_symptom(node: str, fault: str) -> bool:
-    try:
-        Api(node, timeout=2 if fault == "freeze" else HANG_SECONDS).call("GET", "txn", limit="1")
-    except ApiError as error:
-        return SYMPTOMS[fault] in str(error)
-    return False
+def has_symptom(api: Client, node: str, fault: str) -> bool:
+    with closing(replace(api, urls=[node]).connect()) as connection:
+        connection.timeout = 2 if fault == "freeze" else HANG_SECONDS
+        try:
+            connection.request("GET", api.path("txn?limit=1"))
+            found = json.load(connection.getresponse()).get("code")
+        except (OSError, HTTPException) as error:
+            found = type(error).__name__
+    return found == SYMPTOMS[fault]
 
 
 def check(name: str, api: Client) -> None:
     funds = [put(f"{name}/payer", FUNDS) for name in PAYERS]
     funds += [put(account, "100 0") for account in ACCOUNTS]
-    Api(api.urls[0]).write(check=[{"key": ACCOUNTS[0], "version": None}], put=funds)
+    api.txn(put=funds)
     with proxy(name, api.urls) as url, ThreadPoolExecutor(16) as pool:
         recipes = Recipes(url)
         watching = recipes.watching
-        threading.Thread(target=recipes.bank.watch, args=[Api(url)], daemon=True).start()
+        threading.Thread(target=recipes.bank.watch, daemon=True).start()
         recipes.start(pool)
         try:
             recipes.progress()
             for fault in SYMPTOMS:
                 node = eventually(lambda: watching.node)
                 nemesis(f"{fault} {api.urls.index(node) + 1}")
-                eventually(partial(has_symptom, node, fault))
+                eventually(partial(has_symptom, api, node, fault))
                 recipes.progress()
                 assert eventually(lambda: watching.node) != node, "the failed node serves the watch"
                 nemesis("heal")

@@ -17,8 +17,8 @@ from urllib.parse import quote, urlsplit
 
 from locks import queued
 from proxies import Http2, Reply, curl, proxy
-from strata_http import Api, ApiError, put
-from support import MIB, Client, UnknownOutcome, equal, eventually
+from recipes import connect
+from support import MIB, Client, UnknownOutcome, equal, eventually, put
 from transfer import transfer
 
 
@@ -102,15 +102,6 @@ def check_large_values_and_weak_tags(front: Client) -> None:
         equal(send(front, "PUT", target, b"v", {"If-Match": weak}).status, status)
 
 
-def check_refusal_is_not_retried(front: Client) -> None:
-    try:
-        Api(front.urls[0]).call("GET", "txn/..")
-    except ApiError as error:
-        equal(error.code, "invalid")
-    else:
-        raise AssertionError("the proxy has accepted a dot segment")
-
-
 def check_watch_is_not_buffered(api: Client, front: Client) -> None:
     key = f"{api.prefix}watched"
     connection = front.connect()
@@ -167,12 +158,15 @@ def check_only_safe_writes_are_repeated(api: Client, front: Client, relays: Rela
     def holds(key: str, value: str) -> bool:
         return api.send("GET", f"txn/{key}").body == value.encode()
 
-    for client in (Api(front.urls[0]), Http2(front.urls[0])):
+    for db in (connect(front.urls[0]), Http2(front.urls[0]).db):
         api.txn(put=[put(payer, 100), put(payee, 100)])
-        pay = partial(transfer, client, api.prefix, payer, payee, 10)
-        relays.lose(json.dumps(put(payee, 110)), pay, lambda: not holds(payee, "100"))
+        pay = partial(db.transact, partial(transfer, payer=payer, payee=payee, amount=10))
+        relays.lose('"value": "110"', pay, lambda: not holds(payee, "100"))
         equal(api.scan("txn", f"prefix={api.prefix}pay"), {payer: "90", payee: "110"})
-        assert relays.copies > 1, "the proxy has not repeated the transfer"
+    checked = {"check": [{"key": key, "version": api.put(key)}], "put": [put(key, "marked value")]}
+    headers = {"Safe-To-Repeat": "yes"}
+    marked = partial(send, front, "POST", "txn", json.dumps(checked).encode(), headers)
+    equal(relays.lose("marked value", marked, partial(holds, key, "marked value")).status, 412)
     for method, target, value, body in (
         ("PUT", f"txn/{key}", "first value", "first value"),
         ("POST", "txn", "second value", json.dumps({"put": [put(key, "second value")]})),
@@ -187,7 +181,6 @@ def check(name: str, api: Client) -> None:
         front = replace(api, urls=[url])
         check_paths(api, front)
         check_large_values_and_weak_tags(front)
-        check_refusal_is_not_retried(front)
         check_watch_is_not_buffered(api, front)
         check_disconnected_waiter_does_not_acquire(api, front)
         # These two only wait, so they share their time.

@@ -1,6 +1,7 @@
 """The programs in examples/http, and the README's curl command."""
 
-import json
+import ast
+import os
 import re
 import socket
 import subprocess
@@ -9,19 +10,23 @@ import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import replace
-from typing import IO, Any
+from typing import IO
 
 import index
-import job_queue
+import stratakv
 from contract import ROOT
-from strata_http import Api, ApiError, Json, put
-from support import HANG_SECONDS, RECIPES, Client, equal, eventually
-from transfer import transfer
+from support import HANG_SECONDS, PACKAGE_PATHS, RECIPES, Client, equal, eventually, put
+
+
+def connect(urls: str | list[str], timeout: float = 5) -> stratakv.Database:
+    return stratakv.connect(urls, keyspace="DEFAULT", timeout=timeout, retry_time=HANG_SECONDS)
 
 
 def command(api: Client, line: str) -> list[str]:
     name, *args = line.split()
-    return [sys.executable, "-B", str(RECIPES / name), api.urls[0], *args]
+    settings = [f"PYTHONPATH={os.pathsep.join(PACKAGE_PATHS)}"]
+    settings.append(f"STRATA_KEYSPACE={api.keyspace or ''}")
+    return ["env", *settings, sys.executable, "-B", str(RECIPES / name), api.urls[0], *args]
 
 
 def run(api: Client, line: str) -> list[str]:
@@ -41,84 +46,45 @@ def running(api: Client, line: str) -> Iterator[IO[str]]:
             process.kill()
 
 
-class Lossy(Api):
-    """Withholds the first write, or its response."""
-
-    delivers = False
-    lost: Json | None = None
-
-    def call(self, method: str, path: str, body: Any = None, **query: str) -> Json:
-        if self.lost or "put" not in body:
-            response = super().call(method, path, body, **query)
-            if self.lost and "get" in body:
-                # The worst time to arrive is just after the read that decides the outcome.
-                self.write(**self.lost)
-            return response
-        self.lost = body
-        if self.delivers:
-            self.write(**body)
-        raise ApiError({"code": "unknown"})
+def test_each_recipe_is_short(_: Client) -> None:
+    lines = {file.name: len(file.read_text().splitlines()) for file in RECIPES.glob("*.py")}
+    assert max(lines.values()) < 25, lines
 
 
-def test_transfer_pays_once_whatever_is_lost(api: Client) -> None:
+def test_transfer_pays_once_per_id(api: Client) -> None:
     a, b = (api.prefix + name for name in "ab")
-    equal(run(api, f"transfer.py {api.prefix} {a} {b} 10"), ["paid"])
-    for delivers in (True, False):
-        lossy = Lossy(api.urls[0])
-        lossy.delivers = delivers
-        transfer(lossy, api.prefix, a, b, 10)
-        assert lossy.lost
-    equal(api.scan("txn", f"prefix={api.prefix}"), {a: "70", b: "130"})
+    for payment in "121":
+        equal(run(api, f"transfer.py {api.prefix}{payment} {a} {b} 10"), ["paid"])
+    equal(api.scan("txn", f"prefix={api.prefix}"), {a: "80", b: "120"})
 
 
-class Repeating(Api):
-    """Sends each write twice, as a proxy can. The first repetition may reach a busy node."""
+def test_index_finds_the_orders_of_a_customer_although_a_node_is_down(api: Client) -> None:
+    def save(name: str, customer: str) -> None:
+        db.transact(lambda tx: index.save(tx, api.prefix, {"id": name, "customer": customer}))
 
-    is_busy = False
-    writes = 0
+    def find(customer: str) -> list[str]:
+        orders = db.transact(lambda tx: index.find(tx, api.prefix, customer))
+        return [order["id"] for order in orders]
 
-    def call(self, method: str, path: str, body: Any = None, **query: str) -> Json:
-        if "put" in body:
-            self.writes += 1
-            Api(self.url.geturl()).write(**body)
-            if self.is_busy and self.writes == 1:
-                raise ApiError({"code": "unavailable"})
-        return super().call(method, path, body, **query)
-
-
-def test_transfer_pays_once_if_its_requests_are_repeated(api: Client) -> None:
-    a, b = (api.prefix + name for name in "ab")
-    for is_busy in (False, False, True):
-        repeating = Repeating(api.urls[0])
-        repeating.is_busy = is_busy
-        transfer(repeating, api.prefix, a, b, 10)
-    equal(api.scan("txn", f"prefix={api.prefix}"), {a: "70", b: "130"})
-
-
-def test_index_finds_the_orders_of_one_snapshot_although_a_node_is_down(api: Client) -> None:
     with socket.socket() as refusing:
         refusing.bind(("127.0.0.1", 0))
-        client = Api(f"http://127.0.0.1:{refusing.getsockname()[1]},{api.urls[0]}")
-        orders = [{"id": f"{number:03}", "customer": "a"} for number in range(101)]
-        for order in orders:
-            index.save(client, api.prefix, order)
-        found = index.find(client, api.prefix, "a")
-        first = next(found)
-        run(api, f"index.py {api.prefix} save 100 a/b")
-        equal([first, *found], orders)
-        equal([*index.find(client, api.prefix, "a")], orders[:100])
-    equal([run(api, f"index.py {api.prefix} find {name}") for name in ("a/b", "c")], [["100"], []])
+        db = connect(f"http://127.0.0.1:{refusing.getsockname()[1]},{api.urls[0]}")
+        for name in "1231":
+            save(name, "a")
+        save("2", "a/b")
+        equal([find(customer) for customer in ("a", "a/b", "c")], [["1", "3"], ["2"], []])
 
 
 def test_cache_follows_transactions_and_range_deletions(api: Client) -> None:
     a, b, c = (api.prefix + name for name in "abc")
     api.put(a)
     with running(api, f"cache.py {api.prefix}") as output:
-        equal(json.loads(output.readline()), {a: "v"})
+        caches = map(ast.literal_eval, output)
+        equal(next(caches), {a.encode(): b"v"})
         api.txn(delete=[a], put=[put(b, 1), put(c, 2)])
-        equal(json.loads(output.readline()), {b: "1", c: "2"})
+        equal(next(caches), {b.encode(): b"1", c.encode(): b"2"})
         api.strata(f"txn delete-range --keyspace DEFAULT --prefix {b}")
-        equal(json.loads(output.readline()), {c: "2"})
+        equal(next(caches), {c.encode(): b"2"})
 
 
 def test_cache_of_the_manual_follows_a_change(api: Client) -> None:
@@ -157,27 +123,13 @@ def test_registry_drops_a_killed_instance_and_its_key(api: Client) -> None:
         eventually(lambda: len(api.scan("txn", f"prefix={api.prefix}")) == 1)
 
 
-def test_queue_runs_each_job_once_and_never_reads_a_deleted_one(api: Client) -> None:
-    deleted: set[str] = set()
-
-    class Observed(Api):
-        def call(self, method: str, path: str, body: Any = None, **query: str) -> Json:
-            equal((method, path), ("POST", "txn"))
-            assert deleted.isdisjoint(body.get("get", [])), body
-            deleted.update(body.get("delete", []))
-            return super().call(method, path, body, **query)
-
-    queue = api.prefix + "queue"
-    jobs = [f"{number:02}" for number in range(12)]
-    with running(api, f"job_queue.py {queue} push a {' '.join(jobs[:6])}") as output:
-        run(api.next_node(), f"job_queue.py {queue} push b {' '.join(jobs[6:])}")
-        output.read()
-    done: list[str] = []
-    for shard in [*range(job_queue.SHARDS)] * 2:
-        job_queue.drain(Observed(api.urls[0]), f"{queue}/{shard}", done.append)
-    equal((sorted(done), len(deleted)), (jobs, len(jobs)))
-    run(api, f"job_queue.py {queue} push a last")
-    equal(run(api, f"job_queue.py {queue} drain 0 1 2 3"), ["last"])
+def test_queue_runs_the_jobs_that_are_due_and_keeps_the_others(api: Client) -> None:
+    queue = f"job_queue.py {api.prefix}queue"
+    for job in ("2 0", "0 0", "8 3600", "4 0"):
+        run(api, f"{queue} {job}")
+    equal(run(api, queue), ["0.5", "0.25"])
+    left = api.scan("txn", f"prefix={api.prefix}queue/d")
+    equal(sorted(left.values()), ["0", "8"])
 
 
 def test_readme_url_returns_what_it_shows(api: Client) -> None:
@@ -189,5 +141,5 @@ def test_readme_url_returns_what_it_shows(api: Client) -> None:
 
 def test_recipes_and_command_line_use_the_same_keys_by_default(api: Client) -> None:
     a, b = (api.prefix + name for name in "ab")
-    subprocess.check_output(["env", "-u", "KEYSPACE", *command(api, f"transfer.py {a} {a} {b} 1")])
+    run(replace(api, keyspace=None), f"transfer.py {a} {a} {b} 1")
     equal(api.strata(f"txn get {b}"), "101\n")

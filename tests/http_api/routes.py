@@ -5,8 +5,7 @@ from dataclasses import replace
 from datetime import UTC, datetime
 
 from contract import SPEC, conforms
-from strata_http import put
-from support import MIB, Client, equal, foreign
+from support import MIB, Client, equal, foreign, put
 
 
 def test_node_serves_the_openapi_file(api: Client) -> None:

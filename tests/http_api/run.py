@@ -10,7 +10,6 @@ binary, and with TLS, STRATA_SECURITY_*_PATH name an administrator's files.
 
 import importlib
 import math
-import os
 import resource
 import sys
 import time
@@ -20,7 +19,7 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from threading import Lock
 
-from support import RECIPES, Client, UnknownOutcome
+from support import PACKAGE_PATHS, RECIPES, Client, UnknownOutcome
 
 # A stalled machine can leave an outcome unknown even without a fault. A run may have one stall,
 # and one more per this many tests. More stalls indicate a defect.
@@ -65,8 +64,7 @@ def passes(test: Callable[[Client], None], urls: list[str], stalls: Stalls) -> b
 def main(urls: list[str], names: list[str]) -> None:
     _, files = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (files, files))
-    sys.path.append(str(RECIPES))
-    os.environ["KEYSPACE"] = "DEFAULT"
+    sys.path = [*PACKAGE_PATHS, *sys.path, str(RECIPES)]
     tests = []
     for name in names:
         module, _, part = name.partition(".")

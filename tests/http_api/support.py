@@ -10,15 +10,20 @@ from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, replace
 from http.client import HTTPConnection, HTTPResponse, HTTPSConnection
+from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
 from contract import ROOT, check_head, parse
 
 RECIPES = ROOT / "examples/http"
+CACHE = Path(os.environ.get("STRATA_CACHE") or Path.home() / ".cache/strata")
+# The package stratakv, and its library from `scripts/test-tools.sh urllib3`.
+PACKAGE_PATHS = [str(ROOT / "clients/python/src"), str(CACHE / "python-client/lib")]
 # This timeout only detects hangs.
 HANG_SECONDS = 120
 MIB = 1 << 20
+Json = dict[str, Any]
 Headers = dict[str, str] | None
 
 
@@ -36,6 +41,10 @@ def eventually(ask: Callable[[], Any], accept: Callable[[Any], object] = bool) -
         assert time.monotonic() < deadline, f"still {found!r:.600}"
         time.sleep(0.1)
     return found
+
+
+def put(key: str, value: object) -> Json:
+    return {"key": key, "value": str(value)}
 
 
 def foreign(version: str) -> str:

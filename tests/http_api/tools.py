@@ -6,8 +6,7 @@ import time
 from contextlib import closing
 from urllib.parse import quote, urlsplit
 
-from strata_http import put
-from support import Client, equal
+from support import Client, equal, put
 
 DATA, HEADERS, RST_STREAM, SETTINGS = 0, 1, 3, 4
 END_STREAM, END_HEADERS = 1, 4

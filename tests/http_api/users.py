@@ -9,8 +9,7 @@ from contextlib import closing
 from dataclasses import replace
 
 from pages import browse
-from strata_http import put
-from support import Client, equal, routes
+from support import Client, equal, put, routes
 from watches import changes, written
 
 

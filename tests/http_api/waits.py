@@ -5,8 +5,7 @@ from contextlib import closing, contextmanager
 from http.client import HTTPConnection
 from urllib.parse import quote
 
-from strata_http import put
-from support import Client, Response, equal, foreign, receive
+from support import Client, Response, equal, foreign, put, receive
 
 
 @contextmanager

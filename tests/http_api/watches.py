@@ -5,8 +5,7 @@ from contextlib import ExitStack
 from itertools import islice, takewhile
 from typing import Any
 
-from strata_http import put
-from support import Client, equal, foreign
+from support import Client, equal, foreign, put
 
 
 def changes(stream: Iterator[Any], count: int) -> list[Any]:
