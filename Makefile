@@ -65,7 +65,7 @@ TOOLS := $(if $(filter file,$(origin TOOLS_BIN)),build-tools)
 # Seeds of `make sim`.
 SEEDS ?= 0..2000
 
-.PHONY: help setup setup-tests run build build-tools build-dev build-dist build-pgo build-hot-paths release test-image test-crates test-semver build-tests test test-core test-sim test-ci test-containers test-clients test-rust-suite test-upgrade package test-package list-tests lint bench bench-data bench-network bench-quick hot-paths sim planted
+.PHONY: help setup setup-tests run build build-tools build-dev build-dist build-pgo build-hot-paths release test-image test-crates test-semver build-tests test test-core test-sim test-ci test-containers test-clients test-python test-rust-suite test-upgrade package test-package list-tests lint bench bench-data bench-network bench-quick hot-paths sim planted
 
 help: ## show this list
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## (.*)/  make \1\t\2/' | expand -t 22
@@ -75,7 +75,7 @@ setup: ## install missing dependencies; compile RocksDB once
 
 setup-tests:
 	@scripts/setup.sh --tests
-	@scripts/test-tools.sh python3
+	@scripts/test-tools.sh python3 urllib3
 
 build: setup ## build the strata binary with every part optimized
 	cargo build $(RELEASE) -p strata
@@ -134,6 +134,9 @@ RESTART ?=
 test-clients: setup-tests build-dev ## run the official Go, Java, Python and Rust clients against clusters
 	scripts/test-tools.sh go java python3.11 haproxy
 	RESTART_EVERY=$(RESTART) $(WITH_SERVER) default --test ci --test soak-clients -E 'binary(soak-clients) or test(/^clients::/)'
+
+test-python: setup-tests build-dev ## install the Python package, and test it against a cluster with faults
+	STRATA_BIN=$(TESTED_BIN) scripts/test-python.sh
 
 test-rust-suite: setup-tests build-dev ## run the Rust client's own integration tests against a cluster
 	STRATA_BIN=$(TESTED_BIN) scripts/test-rust-suite.sh
