@@ -83,7 +83,7 @@ class Cluster:
 
     def connect(self, urls: list[str] | None = None, **options: Any) -> stratakv.Database:
         options = {"token": self.tokens["shop"], "ca": self.ca, **options}
-        options.setdefault("retry_time", HANG_SECONDS)
+        options = {"timeout": HANG_SECONDS, "retry_time": HANG_SECONDS, **options}
         return stratakv.connect(urls or self.urls, **options)
 
     def await_service(self, url: str) -> None:

@@ -11,7 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from unittest.mock import patch
 
-from support import HANG_SECONDS, ROOT, Case, Request, eventually
+from support import ROOT, Case, Request, eventually
 
 import stratakv
 from stratakv import ConditionFailed, Error, Transaction
@@ -155,7 +155,7 @@ class Transactions(Case):
 class Connections(Case):
     def test_connection_is_kept_also_after_an_error(self) -> None:
         requests: list[Request] = []
-        db = self.connect(requests.append, timeout=HANG_SECONDS, urls=self.cluster.urls[:1])
+        db = self.connect(requests.append, urls=self.cluster.urls[:1])
         db.put(self.p, "v")
         [(_, connection)] = db._transport.node.idle
         socket = connection.sock

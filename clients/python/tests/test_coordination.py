@@ -53,7 +53,7 @@ class Locks(Case):
         self.assertFalse(lock.held or lock.release())
 
     def test_default_ttl_has_room_for_a_timeout_on_each_of_three_nodes(self) -> None:
-        lock = self.connect(timeout=HANG_SECONDS).lock(self.p)
+        lock = self.db.lock(self.p)
         self.assertLess(lock._period + 3 * lock._renewals.timeout, lock._ttl)
         lock.release()
 

@@ -82,10 +82,7 @@ class Faults(Case):
         with self.cluster.frozen(sent[-1].url):
             sent.clear()
             db.put(self.p, "late")
-            self.db._transport.node = self.db._transport.nodes[
-                self.cluster.urls.index(sent[-1].url)
-            ]
-            self.db.put(self.p, "last")
+            self.connect(timeout=1).put(self.p, "last")
         self.assertEqual((sent[0].deliver(), db.get(self.p)), ("check-failed", b"last"))
 
     def test_calls_end_while_no_node_responds(self) -> None:

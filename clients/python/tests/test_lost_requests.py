@@ -66,7 +66,9 @@ class LostRequests(Case):
     def test_deleted_marker_is_replaced_unless_it_hides_an_outcome(self) -> None:
         db = self.intercepting(lambda it: (it.deliver(), self.delete_markers()))
         self.assertRaises(UnknownOutcome, db.add, self.p)
-        self.assertEqual(self.db.get(self.p), b"1")
+        self.assertEqual(db.add(self.p), 2)
+        self.delete_markers()
+        self.assertEqual(db.add(self.p), 3)
 
     def test_lost_creation_of_a_marker_is_harmless(self) -> None:
         seen: list[str] = []
