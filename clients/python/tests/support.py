@@ -12,7 +12,7 @@ import time
 import unittest
 import uuid
 from collections.abc import Callable, Generator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -156,16 +156,17 @@ class Request:
 
     def deliver(self) -> str:
         """Sends a copy until it is answered, and returns `ok` or the error's code."""
-        node = cluster().connect([self.url])._transport.node
+        db = cluster().connect([self.url])
 
         def send() -> str:
             try:
-                with node.open(self.method, self.target, self.body, HANG_SECONDS):
+                with db._transport.node.open(self.method, self.target, self.body, HANG_SECONDS):
                     return "ok"
             except stratakv.Error as error:
                 return "" if isinstance(error, stratakv.Unavailable) else error.code
 
-        return eventually(send)
+        with closing(db):
+            return eventually(send)
 
 
 class Tapped(Node):

@@ -132,12 +132,15 @@ class Transactions(Case):
         count(b"first")
         watch = self.db.watch(self.p + b"child")
         self.db.put(self.p + b"child-0", "")
+        self.addCleanup(watch.close)
         next(watch)
         with self.db.lock(self.p + b"lock", ttl=3600) as lock, ThreadPoolExecutor(3) as pool:
             counts = pool.map(count, [b"a", b"b", b"c"])
             with warnings.catch_warnings(action="ignore"):
                 child = os.fork()
             if child == 0:
+                # The connections of the other threads are collected here.
+                warnings.simplefilter("ignore", ResourceWarning)
                 try:
                     count(b"child")
                     self.assertEqual(next(watch).changes, {self.p + b"child": b"1"})

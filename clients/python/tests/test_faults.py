@@ -49,6 +49,7 @@ class Faults(Case):
             wait_for(lambda: len(seen) >= goal and lock._expiry >= began + LOCK_TTL)
 
         commits = watcher.watch(self.p + b"data/")
+        self.addCleanup(commits.close)
         self.enterContext(patch("stratakv._watch.SILENCE_SECONDS", 3))
         self.enterContext(patch("stratakv._lock.RENEWALS_PER_TTL", LOCK_TTL))
         with (
