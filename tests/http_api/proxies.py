@@ -19,6 +19,8 @@ from stratakv import Unavailable
 from stratakv._transport import Node, error_of
 from support import HANG_SECONDS, RECIPES, Headers, equal, eventually
 
+# A client that gave up before its proxy would keep that from noticing a frozen node.
+PROXY_TIMEOUT = 30
 # Replaces the distribution's main file, whose paths only root can write.
 NGINX_MAIN = """
 daemon off; master_process off; pid pid; events {}
@@ -109,7 +111,7 @@ class Http2(Node):
 
     def __init__(self, url: str) -> None:
         super().__init__(urlsplit(url), None, None)
-        self.db = connect(url)
+        self.db = connect(url, PROXY_TIMEOUT)
         self.db._transport.node = self.db._transport.nodes[0] = self
 
     @contextmanager

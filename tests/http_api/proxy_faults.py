@@ -17,7 +17,7 @@ from http.client import HTTPException, HTTPResponse
 
 import index
 from bank import ACCOUNTS, Bank, check_total
-from proxies import Http2, proxy
+from proxies import PROXY_TIMEOUT, Http2, proxy
 from recipes import connect
 from stratakv import Database, LockLost, Queue
 from support import HANG_SECONDS, Client, Json, equal, eventually, put
@@ -80,7 +80,7 @@ class Recipes:
         self.watching = Watching(url)
         self.steps: Counter[str] = Counter()
         self.workers: dict[str, Future[None]] = {}
-        self.db = connect(url)
+        self.db = connect(url, PROXY_TIMEOUT)
         self.queue = Queue(self.db, "queue", lease=3600)
         self.jobs: list[bytes] = []
         self.tokens: set[int] = set()

@@ -55,7 +55,8 @@ class Cluster:
         self.dir = Path(self.temporary.name)
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
         atexit.register(self.stop)
-        addresses = [f"127.0.0.1:{port}" for port in random.sample([*filter(is_free, PORTS)], 3)]
+        ports = filter(is_free, random.sample(PORTS, len(PORTS)))
+        addresses = [f"127.0.0.1:{next(ports)}" for _ in range(3)]
         self.urls, self.ca = [f"https://{it}" for it in addresses], self.dir / "ca/ca.pem"
         init = [BINARY, "init", str(self.dir), "--nodes", ",".join(addresses)]
         subprocess.run(init, check=True, capture_output=True)

@@ -17,6 +17,7 @@ from ._wire import Data, Error, Json, UnknownOutcome, decode, to_bytes
 type Id = Data | None
 type File = str | os.PathLike[str]
 RECEIPT_SECONDS = 86_400
+LOOPBACK = ("localhost", "127.0.0.1", "::1")
 
 
 def connect(
@@ -42,11 +43,11 @@ def connect(
     if token := (env("STRATA_TOKEN", "") if token is None else token).strip():
         if not re.fullmatch("[!-~]+", token):
             raise ValueError("the token has an invalid character")
-        hosts = [url.hostname or "" for url in parts if url.scheme == "http"]
-        if not all(re.fullmatch(r"localhost|::1|127(\.\d+){3}", host) for host in hosts):
+        if any(url.scheme == "http" and url.hostname not in LOOPBACK for url in parts):
             raise ValueError("a token needs https, except on loopback")
     if any(url.scheme == "https" for url in parts):
         tls = ssl.create_default_context(cafile=ca or env("STRATA_SECURITY_CA_PATH"))
+        tls.verify_flags &= ~ssl.VERIFY_X509_STRICT  # It refuses CAs that nodes and curl accept.
         if path := cert[0] if cert else env("STRATA_SECURITY_CERT_PATH"):
             tls.load_cert_chain(path, cert[1] if cert else env("STRATA_SECURITY_KEY_PATH"))
     keyspace = keyspace or env("STRATA_KEYSPACE") or None

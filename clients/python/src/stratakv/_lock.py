@@ -13,8 +13,7 @@ from ._transport import Transport
 from ._wire import Error, Json, LockHeld, LockLost
 
 WAIT_SECONDS = 10  # The longest that one request waits, and thus that a frozen node can hold it.
-# A fifth of the TTL passes between renewals, and limits each request. The rest of the TTL thus
-# has room for a frozen node, and for the election that replaces it.
+# A fifth of the TTL also limits each request. The rest has room for a frozen node and an election.
 RENEWALS_PER_TTL = 5
 
 

@@ -70,7 +70,7 @@ class Queue:
         first, job = now, None
         for key, value in tx.scan(start=self._due(start), end=self._due(now + 1), limit=1):
             _, due, name, tries = key.rsplit(b"/", 3)
-            tx.get(key)
+            tx.get(key)  # Unlike the scan, this makes two claims of the job conflict.
             tx.delete(key)
             if int(tries) < self._tries:
                 key = self._insert(tx, value, self._lease, int(tries) + 1)

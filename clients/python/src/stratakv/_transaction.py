@@ -42,7 +42,7 @@ class Transaction:
         self._version: str | None = None
         self._reads: dict[bytes, Json] = {}
         self._writes: dict[bytes, tuple[str, Json]] = {}
-        self._prefixes: list[bytes] = []
+        self._prefixes: tuple[bytes, ...] = ()
 
     def get(self, key: Data) -> bytes | None:
         """Returns a value, or None. If it changes before the commit, the function runs again."""
@@ -82,7 +82,7 @@ class Transaction:
 
     def delete_prefix(self, prefix: Data) -> None:
         """Deletes up to 10,000 keys. One that is created at the same time may survive."""
-        self._prefixes.append(to_bytes(prefix))
+        self._prefixes += (to_bytes(prefix),)
         for key in [key for key in self._writes if key.startswith(self._prefixes[-1])]:
             self.delete(key)
 
@@ -94,20 +94,20 @@ class Transaction:
         """Adds to a counter. The commit raises `ConditionFailed` if the sum is out of bounds."""
         self._write("add", key, by=by, **options)
 
+    def _find_write(self, key: bytes) -> tuple[str, Json]:
+        return self._writes.get(key, ("delete" if key.startswith(self._prefixes) else "", {}))
+
     def _value(self, key: bytes) -> bytes | None:
-        kind, item = self._writes.get(key, ("", {}))
+        kind, item = self._find_write(key)
         if kind == "add":
             raise ValueError("a sum is unknown until the commit: read the key before the add")
-        if kind == "touch" or not (kind or key.startswith(tuple(self._prefixes))):
-            item = self._reads[key]
-        return None if item.get("value") is None else decode(item["value"])
+        value = (self._reads[key] if kind in ("", "touch") else item).get("value")
+        return None if value is None else decode(value)
 
     def _write(self, kind: str, key: Data, ttl: int | None = None, **fields: object) -> None:
-        key = to_bytes(key)
         if ttl is not None and ttl < 1:
             raise ValueError("ttl must be at least 1, or None for a permanent key")
-        erased = "delete" if key.startswith(tuple(self._prefixes)) else None
-        earlier = self._writes[key][0] if key in self._writes else erased
+        earlier, _ = self._find_write(key := to_bytes(key))
         if earlier and {kind, earlier} & {"add", "touch"}:
             raise ValueError("an add or a touch must be the transaction's only write of its key")
         self._writes[key] = kind, {"key": encode(key), "ttl": ttl, **fields}
