@@ -2,6 +2,7 @@
 
 import os
 import pickle
+import signal
 import subprocess
 import sys
 import tempfile
@@ -9,9 +10,10 @@ import traceback
 import warnings
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from typing import Any
 from unittest.mock import patch
 
-from support import ROOT, Case, Request, eventually
+from support import HANG_SECONDS, ROOT, Case, Request, eventually
 
 import stratakv
 from stratakv import ConditionFailed, Error, Transaction
@@ -129,27 +131,36 @@ class Transactions(Case):
                 self.db.transact(lambda tx: tx.put(self.p, str(int(tx.get(self.p) or 0) + 1)))
                 self.assertEqual(self.db.add(self.p + name), number)
 
-        count(b"first")
+        def state() -> set[object]:
+            """Returns what two processes must not share."""
+            socket: Any = self.db._transport.node.idle[-1][1].sock
+            return {self.db._committer.idle[-1].key, socket, socket.context}
+
+        count(b"a")
+        with ThreadPoolExecutor(2) as pool:
+            [*pool.map(count, [b"b", b"c"])]
         watch = self.db.watch(self.p + b"child")
-        self.db.put(self.p + b"child-0", "")
         self.addCleanup(watch.close)
+        self.db.put(self.p + b"child-0", "")
         next(watch)
-        with self.db.lock(self.p + b"lock", ttl=3600) as lock, ThreadPoolExecutor(3) as pool:
-            counts = pool.map(count, [b"a", b"b", b"c"])
+        with self.db.lock(self.p + b"lock", ttl=3600) as lock:
+            inherited = state()
+            # Python warns of the lock's thread, which only waits.
             with warnings.catch_warnings(action="ignore"):
                 child = os.fork()
             if child == 0:
-                # The connections of the other threads are collected here.
-                warnings.simplefilter("ignore", ResourceWarning)
                 try:
+                    signal.alarm(HANG_SECONDS)
                     count(b"child")
+                    self.assertEqual(state() & inherited, set())
                     self.assertEqual(next(watch).changes, {self.p + b"child": b"1"})
                     self.assertFalse(lock.held or lock.release())
                     os._exit(0)
                 finally:
                     traceback.print_exc()
                     os._exit(1)
-            self.assertEqual(([*counts], os.waitpid(child, 0)[1]), ([None] * 3, 0))
+            self.assertEqual(os.waitpid(child, 0)[1], 0)
+            count(b"parent")
             self.db.transact(lambda tx: tx.add(self.p), lock=lock)
         self.assertEqual(next(watch).changes, {self.p + b"child": b"1"})
         self.assertEqual(self.db.get(self.p), b"26")

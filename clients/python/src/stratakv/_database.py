@@ -5,6 +5,7 @@ import os
 import re
 import ssl
 from collections.abc import Generator, Iterable
+from functools import cache
 from typing import Unpack, overload
 from urllib.parse import urlsplit
 
@@ -31,12 +32,8 @@ def connect(
     retry_time: float = 60,
     own_prefix: Data = ".stratakv/",
 ) -> Database:
-    """Returns a client for the nodes at `urls`: a list, or a string with commas. Sends nothing.
-
-    A node has `timeout` seconds to respond, and a request is repeated for `retry_time`. `cert`
-    names a certificate and its key. Markers and receipts are stored under `own_prefix`.
-    """
-    env, tls = os.environ.get, None
+    """Returns a client, and sends nothing. StrataKV's docs/python.md explains the arguments."""
+    env = os.environ.get
     parts = [urlsplit(url.strip()) for url in (urls.split(",") if isinstance(urls, str) else urls)]
     if not parts or not all(re.fullmatch("https?://[^/@?#]+/?", url.geturl()) for url in parts):
         raise ValueError("expected URLs such as https://node1.example:2379, without user or path")
@@ -45,11 +42,15 @@ def connect(
             raise ValueError("the token has an invalid character")
         if any(url.scheme == "http" and url.hostname not in LOOPBACK for url in parts):
             raise ValueError("a token needs https, except on loopback")
-    if any(url.scheme == "https" for url in parts):
-        tls = ssl.create_default_context(cafile=ca or env("STRATA_SECURITY_CA_PATH"))
-        tls.verify_flags &= ~ssl.VERIFY_X509_STRICT  # It refuses CAs that nodes and curl accept.
+
+    @cache
+    def tls(pid: int) -> ssl.SSLContext:  # A fork can leave the parent's context locked.
+        context = ssl.create_default_context(cafile=ca or env("STRATA_SECURITY_CA_PATH"))
+        context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # It refuses CAs that the nodes accept.
         if path := cert[0] if cert else env("STRATA_SECURITY_CERT_PATH"):
-            tls.load_cert_chain(path, cert[1] if cert else env("STRATA_SECURITY_KEY_PATH"))
+            context.load_cert_chain(path, cert[1] if cert else env("STRATA_SECURITY_KEY_PATH"))
+        return context
+
     keyspace = keyspace or env("STRATA_KEYSPACE") or None
     nodes = [Node(url, tls if url.scheme == "https" else None, token) for url in parts]
     return Database(Transport(nodes, nodes[0], keyspace, timeout, retry_time), to_bytes(own_prefix))

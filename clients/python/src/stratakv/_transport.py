@@ -1,7 +1,7 @@
 """Sends requests over kept connections, and repeats them on the next node after a failure.
 
 Every request of this package is safe to repeat; `Committer` makes writes so. Threads share only
-deques and single fields. No mutex exists that a fork could leave locked.
+deques and single fields, so a fork leaves no mutex of the package locked.
 """
 
 import json
@@ -10,10 +10,9 @@ import random
 import ssl
 import time
 from collections import deque
-from collections.abc import Generator, Iterator
+from collections.abc import Callable, Generator, Iterator
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
-from functools import partial
 from http.client import HTTPException
 from typing import Any
 from urllib.parse import SplitResult, urlencode
@@ -24,6 +23,7 @@ from urllib3.exceptions import HTTPError
 
 from ._wire import Error, Json, Unavailable, from_problem
 
+type Tls = Callable[[int], ssl.SSLContext]
 type Exchange = Generator[HTTPResponse]
 IDLE_CONNECTIONS_MAX = 32
 PAUSE_SECONDS_MIN, PAUSE_SECONDS_MAX = 0.01, 0.5
@@ -48,11 +48,14 @@ def error_of(response: HTTPResponse) -> Error:
 
 
 class Node:
-    def __init__(self, url: SplitResult, tls: ssl.SSLContext | None, token: str | None) -> None:
-        kind = partial(HTTPSConnection, ssl_context=tls) if tls else HTTPConnection
-        self.url, self.connect = url, partial(kind, url.hostname or "", url.port)
+    def __init__(self, url: SplitResult, tls: Tls | None, token: str | None) -> None:
+        self.url, self.tls = url, tls
         self.headers = {"Authorization": f"Bearer {token}"} if token else {}
         self.idle: deque[tuple[int, HTTPConnection]] = deque()
+
+    def connect(self) -> HTTPConnection:
+        host, port, tls = self.url.hostname or "", self.url.port, self.tls and self.tls(os.getpid())
+        return HTTPSConnection(host, port, ssl_context=tls) if tls else HTTPConnection(host, port)
 
     def take_idle(self) -> HTTPConnection | None:
         with suppress(IndexError):

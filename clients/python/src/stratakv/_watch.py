@@ -1,8 +1,4 @@
-"""Follows the commits to a prefix, across nodes.
-
-The position advances only at a `resolved` line, when all earlier commits are whole. A broken
-stream discards what has followed, and resumes there, so nothing is lost or repeated.
-"""
+"""Follows commits. A broken stream resumes at its last `resolved` line, and discards the rest."""
 
 import json
 import os
