@@ -8,6 +8,7 @@ import sys
 import tempfile
 import traceback
 import warnings
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
@@ -117,6 +118,14 @@ class Transactions(Case):
             results = [*pool.map(lambda _: self.db.transact(pay, id=self.p), range(4))]
         self.assertCountEqual(results, ["paid", None, None, None])
         self.assertEqual(self.db.get(self.p), b"1")
+
+    def test_function_that_has_not_run_leaves_no_receipt(self) -> None:
+        def lazy(tx: Transaction) -> Iterator[None]:
+            tx.put(self.p, "never")
+            yield
+
+        self.assertRaises(TypeError, self.db.transact, lazy, id=self.p)
+        self.assertEqual(self.db.transact(lambda _: "ran", id=self.p), "ran")
 
     def test_markers_and_receipts_expire(self) -> None:
         db = self.connect(own_prefix=self.p)

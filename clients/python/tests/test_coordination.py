@@ -121,6 +121,21 @@ class Queues(Case):
         self.assertEqual([job and job.value for job in jobs], [b"\xff", b"", b"later"])
         self.assertIsNone(queue.claim())
 
+    def test_id_of_a_job_belongs_to_its_queue(self) -> None:
+        self.db.transact(lambda _: None, id=self.p)
+        for name in (b"a", b"b"):
+            queue = Queue(self.db, self.p + name, lease=3600)
+            queue.push("job", id=self.p)
+            self.assertTrue(eventually(queue.claim))
+        self.assertRaises(ValueError, queue.push, "job", id="")
+
+    def test_largest_job_can_be_claimed(self) -> None:
+        queue, largest = Queue(self.db, self.p, lease=3600), b"\x01" * (512 << 10)
+        self.assertRaises(ValueError, queue.push, largest + b"x")
+        queue.push(largest)
+        job = eventually(queue.claim)
+        self.assertTrue(job and job.value == largest)
+
     def test_unfinished_job_returns_until_it_is_a_dead_letter(self) -> None:
         queue = Queue(self.db, self.p + b"q", lease=0, tries=2)
         queue.push("poison")

@@ -4,9 +4,10 @@ import threading
 import time
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import suppress
 from unittest.mock import patch
 
-from support import HANG_SECONDS, Case, Request, eventually
+from support import HANG_SECONDS, Case, Request, eventually, lost
 
 from stratakv import Lock, Transaction, Unavailable, UnknownOutcome
 
@@ -85,6 +86,24 @@ class Faults(Case):
             db.put(self.p, "late")
             self.connect(timeout=1).put(self.p, "last")
         self.assertEqual((sent[0].deliver(), db.get(self.p)), ("check-failed", b"last"))
+
+    def test_watch_tries_another_node_after_a_silence_longer_than_its_retry_time(self) -> None:
+        watches: list[str] = []
+
+        def silence(request: Request) -> None:
+            if request.has("/watch?"):
+                watches.append(request.url)
+                if len(watches) == 1:
+                    time.sleep(1.1)
+                    raise lost()
+
+        commits = (db := self.connect(silence)).watch(self.p)
+        self.addCleanup(commits.close)
+        self.db.put(self.p, "value")
+        db._transport.retry_time = 1
+        with suppress(Unavailable):  # The next node may be stalled too.
+            self.assertEqual(next(commits).changes, {self.p: b"value"})
+        self.assertGreater(len(set(watches)), 1)
 
     def test_calls_end_while_no_node_responds(self) -> None:
         self.db.put(self.p, "first")

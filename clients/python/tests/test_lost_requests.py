@@ -36,7 +36,7 @@ class LostRequests(Case):
     def test_function_whose_response_is_lost_returns_its_result(self) -> None:
         db = self.intercepting(Request.deliver)
         self.assertEqual(
-            db.transact(lambda tx: (tx.get(self.p), tx.add(self.p)), id=""), (None,) * 2
+            db.transact(lambda tx: (tx.get(self.p), tx.add(self.p)), id=self.p + b"id"), (None,) * 2
         )
         self.assertEqual(self.db.get(self.p), b"1")
 

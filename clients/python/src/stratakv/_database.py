@@ -103,6 +103,8 @@ class Database:
         For a day after that, a call with the same `id` does nothing, and returns None. With
         `lock`, the writes commit only while that is held. Scanned ranges are not checked.
         """
+        if id is not None and not id:
+            raise ValueError("the id is empty")
 
         def once(tx: Transaction) -> T | None:
             if tx.get(receipt := self._committer.prefix + b"id/" + to_bytes(id or "")) is not None:

@@ -15,6 +15,7 @@ from ._wire import Data, to_bytes
 
 TICKS_PER_SECOND = 1000 << 18  # The unit of the timestamp with which a version begins.
 HEAD_SECONDS = 2  # The head advances at most this often, because that restarts other calls.
+JOB_BYTES_MAX = 512 << 10  # A claim writes the job again, and must fit into a request.
 
 
 @dataclass(frozen=True)
@@ -33,8 +34,11 @@ class Queue:
         self._db, self._name, self._lease, self._tries = db, to_bytes(name), lease, tries
 
     def push(self, value: Data, *, delay: float = 0, id: Data | None = None) -> None:
-        """Adds a job that is due after `delay` seconds. `id` is that of `Database.transact`."""
-        self._db.transact(lambda tx: self._insert(tx, value, delay, 0), id=id)
+        """Adds a job that is due after `delay` seconds, unless this queue has had that `id`."""
+        if len(to_bytes(value)) > JOB_BYTES_MAX:
+            raise ValueError("a job has at most 512 KiB: store its data in a key, and push that")
+        scoped = id and self._name + b"/\0" + to_bytes(id)
+        self._db.transact(lambda tx: self._insert(tx, value, delay, 0), id=scoped)
 
     def claim(self) -> Job | None:
         """Returns the job that has been due for longest, or None."""

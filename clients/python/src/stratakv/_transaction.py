@@ -6,6 +6,7 @@ If a response is lost, the marker's value shows whether one has. A marker serves
 time and is then reused, so their number follows that of concurrent calls.
 """
 
+import inspect
 import os
 import secrets
 import sys
@@ -81,7 +82,7 @@ class Transaction:
         self._write("delete", key)
 
     def delete_prefix(self, prefix: Data) -> None:
-        """Deletes up to 10,000 keys. One that is created at the same time may survive."""
+        """Deletes the keys, unless they are over 10,000. A concurrently created one may survive."""
         self._prefixes += (to_bytes(prefix),)
         for key in [key for key in self._writes if key.startswith(self._prefixes[-1])]:
             self.delete(key)
@@ -137,6 +138,8 @@ class Committer:
     def run[T](self, fn: Work[T], lock: Lock | None) -> tuple[T, Json]:
         for _ in attempts(self.transport.retry_time):
             result = fn(tx := Transaction(self.transport))
+            if inspect.iscoroutine(result) or inspect.isgenerator(result):
+                raise TypeError("a transaction must be a plain function, without async or yield")
             if (request := tx._request()) is None:
                 return result, {}
             if lock:

@@ -1,6 +1,7 @@
 """Follows commits. A broken stream resumes at its last `resolved` line, and discards the rest."""
 
 import json
+import math
 import os
 import time
 from collections.abc import Generator, Iterable
@@ -29,7 +30,7 @@ def to_commit(version: str, events: Iterable[Json], is_snapshot: bool = False) -
 
 
 def follow(transport: Transport, prefix: bytes, since: str, snapshot: bool) -> Generator[Commit]:
-    deadline = time.monotonic() + transport.retry_time
+    failed = math.inf  # When the first failure since the last progress was noticed.
     while True:
         node, pid, pending, size = transport.node, os.getpid(), list[Json](), 0
         query = {"prefix": prefix} | ({"since": since} if since else {"snapshot": "true"})
@@ -48,19 +49,22 @@ def follow(transport: Transport, prefix: bytes, since: str, snapshot: bool) -> G
                             else:
                                 yield to_commit(event["version"], pending, is_snapshot=True)
                             since, pending, size = event["version"], [], 0
-                            deadline = time.monotonic() + transport.retry_time
+                            failed = math.inf
                             if pid != os.getpid():
                                 break  # The stream belongs to the parent process.
                         case {"type": "erased"}:
                             raise Error("gone", "a range was deleted: read the keys again")
-                        case {"type": "stalled"} if time.monotonic() >= deadline:
-                            raise Unavailable("stalled", event["detail"])
+                        case {"type": "stalled"}:
+                            failed = min(failed, time.monotonic())
+                            if time.monotonic() - failed >= transport.retry_time:
+                                raise Unavailable("stalled", event["detail"])
                         case {"type": "error"}:
                             raise from_problem(event)
                 raise Unavailable("unreachable", f"{node.url.netloc}: the watch has ended")
         except Error as error:
-            is_gone = snapshot and error.code == "gone"
-            if time.monotonic() >= deadline or not (is_gone or isinstance(error, Unavailable)):
+            is_gone, failed = snapshot and error.code == "gone", min(failed, time.monotonic())
+            is_over = time.monotonic() - failed >= transport.retry_time
+            if is_over or not (is_gone or isinstance(error, Unavailable)):
                 raise
             since = "" if is_gone else since
             transport.leave(node)
