@@ -20,7 +20,7 @@ pub const EXPIRY_FIELDS: [&str; 3] = ["ttl", "pttl", "expires_at"];
 /// The error for a row with none or several of them.
 pub const ONE_EXPIRY: &str = "--dialect redis needs exactly one of ttl, pttl and expires_at";
 /// As seconds, this Unix time is in the year 5138. A higher one is in a smaller unit.
-const UNIX_SECONDS_MAX: f64 = 1e11;
+const UNIX_SECONDS_MAX: i64 = 100_000_000_000;
 /// Maximum number of keys that warnings name.
 const NAMED_MAX: u64 = 10;
 
@@ -91,29 +91,29 @@ impl Foreign {
     /// Gives a row of Redis the expiry in its field `name`. A key that has vanished during the export has
     /// no value, so an expired row may be invalid.
     pub fn expiring(&mut self, row: Result<Row, String>, name: &str, cell: &str) -> Parsed {
+        // Redis prints no fractions, so a point may separate thousands. But some programs append `.0`.
         let number = match cell.trim() {
-            "" | "null" => -1.0,
-            text => text.parse().unwrap_or(f64::NAN),
+            "" | "null" => Some(-1),
+            text => text.trim_suffix(".0").parse::<i64>().ok(),
         };
-        let left = match name {
-            _ if number == -1.0 => return row.map(Some),
-            _ if !(number == -2.0 || number >= 0.0 && number.is_finite()) => {
-                return Err(format!("{name} must be -1, -2, or a number from 0"));
+        let left = match (name, number) {
+            (_, Some(-1)) => return row.map(Some),
+            (_, None | Some(..-2)) => {
+                return Err(format!("{name} must be -1, -2, or a whole number from 0"));
             }
-            "ttl" => number,
-            "pttl" => number / 1000.0,
-            _ if number < UNIX_SECONDS_MAX => number - Timestamp::now().as_duration().as_secs_f64(),
+            ("ttl", Some(seconds)) => seconds,
+            ("pttl", Some(ms)) => ms.saturating_add(999) / 1000,
+            (_, Some(time @ ..UNIX_SECONDS_MAX)) => time - Timestamp::now().as_second(),
             _ => {
                 return Err(format!(
                     "{name} must be in seconds, as EXPIRETIME prints it"
                 ));
             }
         };
-        if left <= 0.0 {
+        let Ok(ttl_seconds @ 1..) = u64::try_from(left) else {
             self.affected += 1;
             return Ok(None);
-        }
-        let ttl_seconds = left.ceil() as u64;
+        };
         Ok(Some(Row {
             ttl_seconds,
             ..row?

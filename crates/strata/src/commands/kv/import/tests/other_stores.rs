@@ -79,6 +79,7 @@ fn redis_expiry_means_the_same_in_each_field_and_format() {
         ("pttl", "-1", Some(0)),
         ("expires_at", "-1", Some(0)),
         ("ttl", "60", Some(60)),
+        ("ttl", "60.0", Some(60)),
         ("pttl", "1", Some(1)),
         ("pttl", "60001", Some(61)),
         ("ttl", "0", None),
@@ -127,7 +128,8 @@ fn unclear_redis_expiry_is_refused() {
         ),
         ("key,value\na,1\n", "exactly one of"),
         ("key,value,ttl\na,1,-3\n", "ttl must be -1"),
-        ("key,value,ttl\na,1,inf\n", "ttl must be -1"),
+        ("key;value;ttl\na;1;86.400\n", "a whole number"),
+        ("key;value;pttl\na;1;600.000\n", "a whole number"),
         (
             "key,value,expires_at\na,1,2030-01-01\n",
             "expires_at must be -1",
