@@ -10,8 +10,9 @@ import stratakv
 
 urls, name, address = sys.argv[1:]
 db = stratakv.connect(urls)
+TRANSIENT = stratakv.LockLost, stratakv.Unavailable, stratakv.UnknownOutcome
 while True:
-    with suppress(stratakv.LockLost, stratakv.Unavailable), db.lock(name, value=address) as lock:
+    with suppress(*TRANSIENT), db.lock(name, value=address) as lock:
         # A leader passes its lock to each transaction, so a deposed one cannot write.
         db.transact(lambda tx: tx.add(f"{name}/terms"), lock=lock)
         print("leading with token", lock.token, flush=True)
