@@ -32,6 +32,18 @@ pub const PERMISSION_DENIED: &str = "permission denied";
 /// The prefix of the message with which a store refuses a put because of a quota.
 pub const QUOTA_EXCEEDED: &str = "quota exceeded";
 
+/// The expiry time with which a backup stores an application's lock. No restore may revive its holder, so
+/// this time has long passed.
+pub const LOCK_EXPIRY_MS: u64 = 1;
+
+impl kvrpcpb::StrataMark {
+    /// Returns whether a put with this mark is an application's lock.
+    #[must_use]
+    pub fn is_lock(self) -> bool {
+        matches!(self, Self::Lock | Self::Renewal)
+    }
+}
+
 macro_rules! package {
     ($(#[$doc:meta])* $name:ident) => {
         package!($(#[$doc])* $name = stringify!($name));

@@ -202,7 +202,7 @@ def test_list_waits_for_everything_but_a_renewal(api: Client) -> None:
     equal(after(lambda: api.expect(204, "DELETE", f"lock/{key}?token={held['token']}")), [])
 
     def write_lock() -> Any:
-        """No node has served this lock, so none deletes it. Only its expiry can end a wait."""
+        """A client of 0.8.0 does not mark its lock, so nobody deletes it. Only its expiry can end a wait."""
         now = int(api.put(key + "data").split("-")[0])
         record = {"owner": "b", "token": str(now), "expires_ms": (now >> 18) + 2000}
         api.put(key, json.dumps(record, separators=(",", ":")).encode())
@@ -226,8 +226,5 @@ def test_keys_of_dead_holders_are_deleted_but_not_their_copies(api: Client) -> N
         api.put(f"{key}{name}.copy", records[name])
     kept = [key + name for name in ("live", "live.copy", "plain.copy", "valued.copy")]
     eventually(lambda: [*api.scan("txn", f"prefix={key}")] == kept)
-    # No node knows of a lock that has been restored, for example. A list recognizes it by its value.
-    api.put(key + "valued", records["valued"])
-    eventually(lambda: holders(api, key) and [*api.scan("txn", f"prefix={key}")] == kept)
     later = api.expect(200, "POST", f"lock/{key}valued", {"owner": "b", "ttl": 3}).body["token"]
     assert int(later) > tokens["valued"]

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use strata_client::{RawClient, Scan, Timestamp, TxnClient, TxnError};
+use strata_proto::LOCK_EXPIRY_MS;
 use strata_proto::keyspacepb::KeyspaceMeta;
 use strata_proto::stratapb::{AccessPolicy, ErasureList, StoredPair, Version1Use};
 
@@ -105,7 +106,11 @@ impl Cluster {
                     let pairs = items.into_iter().map(|item| StoredPair {
                         key: item.key,
                         value: item.value,
-                        expires_at_ms: item.expires_at_ms,
+                        expires_at_ms: if item.is_lock {
+                            LOCK_EXPIRY_MS
+                        } else {
+                            item.expires_at_ms
+                        },
                     });
                     if !visit(Page {
                         pairs: pairs.collect(),
@@ -159,7 +164,8 @@ impl Cluster {
         timestamp: Timestamp,
     ) -> Result<bool> {
         let mut found = false;
-        let is_live = |pair: &StoredPair| !is_expired(pair, timestamp.physical as u64);
+        let is_live =
+            |pair: &StoredPair| !is_expired(pair, timestamp.physical as u64) || space.is_lock(pair);
         let read = self.read((space, scope), timestamp, async |page| {
             found = page.pairs.iter().any(is_live);
             Ok(!found)

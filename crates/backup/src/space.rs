@@ -4,9 +4,9 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 use strata_access::KEYSPACE_ID_MAX;
-use strata_client::internal::expired_lock;
 use strata_client::txn::ApiVersion;
 use strata_keys::{KeyRange, Mode, PlainKey, successor};
+use strata_proto::LOCK_EXPIRY_MS;
 use strata_proto::stratapb::{ArchiveHeader, FeedRange, RawSpace, StoredPair, UsageScope};
 
 // Archives follow the order of `Space::ALL`. Transactional data comes first, because garbage
@@ -89,8 +89,8 @@ pub(crate) trait SpaceExt {
     /// keyspace, or if its ID is above the maximum for named keyspaces.
     fn keyspace_id(self, key: &[u8]) -> Option<u32>;
 
-    /// If a pair is an application's lock, returns its value after its expiry.
-    fn expired_lock(self, pair: &StoredPair) -> Option<String>;
+    /// Returns whether a pair is marked as an application's lock.
+    fn is_lock(self, pair: &StoredPair) -> bool;
 
     /// Encodes a key in the format of region boundaries, so that it can be compared with them.
     fn compared(self, key: &Bytes) -> Bytes;
@@ -130,8 +130,8 @@ impl SpaceExt for Space {
             .filter(|id| (1..=KEYSPACE_ID_MAX).contains(id))
     }
 
-    fn expired_lock(self, pair: &StoredPair) -> Option<String> {
-        expired_lock(&pair.value).filter(|_| matches!(self.api(), Api::Txn(_)))
+    fn is_lock(self, pair: &StoredPair) -> bool {
+        pair.expires_at_ms == LOCK_EXPIRY_MS && matches!(self.api(), Api::Txn(_))
     }
 
     fn compared(self, key: &Bytes) -> Bytes {

@@ -24,7 +24,6 @@ mod moment;
 mod packing;
 mod problem;
 mod query;
-mod reaper;
 mod route;
 mod settings;
 mod slot;

@@ -13,7 +13,6 @@ use crate::clients::clerks::Clerks;
 use crate::clients::hints::Hints;
 use crate::listings::Listings;
 use crate::problem::{Code, Result};
-use crate::reaper::Reaper;
 use crate::turns::{HistoryTurns, Turns};
 use crate::watch::{Feeds, Watches};
 
@@ -47,7 +46,6 @@ pub struct Gateway {
     pub(crate) histories: HistoryTurns,
     pub(crate) watches: Arc<Watches>,
     pub(crate) feeds: Feeds,
-    pub(crate) reaper: Arc<Reaper>,
     pub(crate) listings: Listings,
 }
 
@@ -83,7 +81,6 @@ impl Gateway {
             histories: HistoryTurns::within(&environment, settings.memory_bytes),
             feeds: Feeds::new(watches.clone()),
             watches,
-            reaper: Reaper::new(&environment, settings.memory_bytes / 8),
             listings: Listings::default(),
             budget,
             environment,

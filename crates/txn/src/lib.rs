@@ -71,6 +71,7 @@
 //! | `concurrency` | a store's latches, in-flight locks and lock waiters |
 //! | `service` | [`TxnService`] runs commands in the order that makes them safe |
 //! | `gc` | each store's part in garbage collection, and the expiry of keys |
+//! | `uptime` | postpones the end of applications' locks by outages and jumps of the clock |
 //! | `coordinator` | the duties of region 1's leader: GC rounds and deadlock detection |
 //! | `salvage` | reads the committed values of stopped stores |
 //!
@@ -88,6 +89,7 @@ mod mvcc;
 mod salvage;
 mod service;
 mod timestamp;
+mod uptime;
 
 pub use coordinator::{Coordinator, GcProgress, SystemHost};
 pub use error::Refusal;

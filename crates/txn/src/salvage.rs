@@ -7,15 +7,17 @@
 use std::cell::Cell;
 use std::ops::ControlFlow::{self, Continue};
 
+use bytes::Bytes;
 use strata_keys::{is_before, memcomparable};
-use strata_proto::kvrpcpb::{ApiVersion, Op};
+use strata_proto::LOCK_EXPIRY_MS;
+use strata_proto::kvrpcpb::{ApiVersion, Op, StrataMark};
 use strata_proto::metapb::Region;
 use strata_proto::stratapb::StoredPair;
 use strata_storage::keys::mvcc_key;
 use strata_storage::{Direction, ReadView};
 
 use crate::error::Result;
-use crate::mvcc::{Api, Lock, Reader, Span, TxnStatus, scan_versions};
+use crate::mvcc::{Api, Lock, Reader, Span, TxnStatus, Write, scan_versions};
 use crate::timestamp::Timestamp;
 
 /// The data that has survived: ascending, disjoint ranges, each with the engine that holds it.
@@ -77,15 +79,7 @@ impl Salvage<'_> {
             rest.skip_past(&key, Direction::Forward);
             flow = visit_versions(reader, before, visit)?;
             if flow.is_continue() && lock.kind == Op::Put {
-                let value = match lock.short_value {
-                    Some(value) => value,
-                    None => reader.long_value(&key, lock.start_ts)?,
-                };
-                flow = visit(StoredPair {
-                    key,
-                    value,
-                    expires_at_ms: lock.expires_at_ms,
-                });
+                flow = visit_put(reader, key, Write::commit(lock, false), visit)?;
             }
             Ok(flow)
         })?;
@@ -165,15 +159,28 @@ fn visit_versions(
         Direction::Forward,
         Timestamp::MAX,
         |key, _, write| {
-            let expires_at_ms = write.expires_at_ms;
-            let value = reader.value_of(&key, write)?.unwrap_or_default();
-            flow = visit(StoredPair {
-                key,
-                value,
-                expires_at_ms,
-            });
+            flow = visit_put(reader, key, write, visit)?;
             Ok(flow)
         },
     )?;
     Ok(flow)
+}
+
+fn visit_put(
+    reader: &Reader<'_>,
+    key: Bytes,
+    put: Write,
+    visit: &mut dyn FnMut(StoredPair) -> ControlFlow<()>,
+) -> Result<ControlFlow<()>> {
+    let expires_at_ms = match put.mark {
+        StrataMark::Data => put.expires_at_ms,
+        StrataMark::Lock | StrataMark::Renewal => LOCK_EXPIRY_MS,
+        StrataMark::Waiter => return Ok(Continue(())),
+    };
+    let value = reader.value_of(&key, put)?.unwrap_or_default();
+    Ok(visit(StoredPair {
+        key,
+        value,
+        expires_at_ms,
+    }))
 }

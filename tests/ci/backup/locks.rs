@@ -70,18 +70,24 @@ async fn restored_lock_is_free_and_its_tokens_rise_although_the_clock_is_behind(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn data_with_the_fields_of_a_lock_is_restored_and_every_skipped_lock_is_named() {
-    const SESSION: &str = r#"{"owner":"alice","token":"482913","expires_ms":1799000000000}"#;
+async fn data_with_the_fields_of_a_lock_is_restored_and_every_skipped_key_is_named() {
     let ((cluster, client), target) = &tokio::join!(node(), one_node());
     let token = acquire(client, b"job", "a").await;
     acquire(client, b"unchanged", "a").await;
     let lock = ok(cluster, "txn get job");
+    // Its token is a timestamp of this cluster, but it expires a day later.
+    let session = format!(
+        r#"{{"owner":"alice","token":"{token}","expires_ms":{}}}"#,
+        (token >> 18) + 86_400_000
+    );
     ok(
         cluster,
-        &format!("txn put session {SESSION}; kv put raw {lock}"),
+        &format!("txn put session {session}; txn put taken data; txn put copy {lock}; kv put raw {lock}"),
     );
     let (time, archive) = (now(client).await, archive_of(cluster, &[]));
     client.release_lock(b"job", token).await.unwrap();
+    ok(cluster, "txn del taken; txn del copy");
+    acquire(client, b"taken", "a").await;
     let named = |done: &Finished| {
         let lines = done
             .stderr
@@ -95,18 +101,19 @@ async fn data_with_the_fields_of_a_lock_is_restored_and_every_skipped_lock_is_na
     ] {
         ok(cluster, "txn del session");
         let done = run(cluster, &words(line), input).expect(0);
-        assert_eq!(ok(cluster, "txn get session"), SESSION);
-        assert_eq!(named(&done), r#""job""#);
+        assert_eq!(ok(cluster, "txn get session"), session);
+        // The copy is just what a client of 0.8.0 writes as its lock.
+        assert_eq!(named(&done), r#""copy" "taken""#);
         // The lock's key was deleted when it was released, and the restore must not bring it back.
         attempt(cluster, "txn get job").expect(1);
     }
     let done = run(target, &words("backup restore -"), &archive).expect(0);
     assert_eq!(
-        ok(target, "txn get session; kv get raw"),
-        format!("{SESSION} {lock}")
+        ok(target, "txn scan --keys-only; txn get session; txn get copy; kv get raw"),
+        format!("copy session taken z {session} {lock} {lock}")
     );
-    assert_eq!(named(&done), r#""job" "unchanged""#);
+    assert!(done.stdout.contains("2 locks released"), "{done:?}");
     assert!(!done.stderr.contains("check the clocks"), "{done:?}");
-    let refused = client.acquire_lock(b"session", "a", HOUR).await;
+    let refused = client.acquire_lock(b"z", "a", HOUR).await;
     assert_eq!(refused, Err(strata_client::txn::LockError::NotALock));
 }

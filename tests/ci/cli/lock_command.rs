@@ -131,7 +131,9 @@ async fn waiter_leaves_the_queue_before_a_signal_kills_it() {
     let _script = Script::started(&mut holder);
     let waiters = || {
         let keys = start(&cluster, "txn scan --prefix job", &[]).wait();
-        keys.expect(0).stdout.matches("waiter/").count()
+        assert!(!keys.expect(0).stdout.contains("waiter/"));
+        let line = format!("txn scan --hex --prefix {}", hex::encode("job\0waiter/"));
+        start(&cluster, &line, &[]).wait().expect(0).stdout.lines().count()
     };
     for signal in [Signal::SIGTERM, Signal::SIGHUP, Signal::SIGINT] {
         let mut command = Command::new("env");
@@ -185,6 +187,10 @@ async fn import_ends_and_revives_no_lock_but_writes_data_of_the_same_form() {
     let expired = format!(r#"{{"owner":"dead","token":"{first}","expires_ms":1}}"#);
     run(&format!("txn put old {expired}"));
     run(&format!("txn put login {}", login("ann")));
+    assert!(!run("txn export -").stdout.contains("job"));
+    // Release 0.8.0 exported locks too.
+    let record = run("txn get job").stdout;
+    run(&format!("txn put job {}", record.trim()));
     run(&format!("txn export {}", file.display()));
     client.release_lock(b"job", first).await.unwrap();
     let second = client.acquire_lock(b"old", "second", ttl).await.unwrap();

@@ -11,6 +11,7 @@ use std::path::Path;
 use bytes::Bytes;
 use futures::{StreamExt, stream};
 use prost::Message;
+use strata_proto::LOCK_EXPIRY_MS;
 use strata_proto::stratapb::{FeedChange, FeedPage, StoredPair};
 use strata_scheduler::overlap;
 
@@ -79,10 +80,14 @@ fn key_of(change: &FeedChange) -> Vec<u8> {
 /// Returns the pair that a change stores, unless it is a deletion.
 pub(super) fn pair_of(change: FeedChange) -> Option<(Space, StoredPair)> {
     let space = space_of(&change);
+    let expires_at_ms = match change.mark().is_lock() {
+        true => LOCK_EXPIRY_MS,
+        false => change.expires_at_ms,
+    };
     let pair = StoredPair {
         key: change.key,
         value: change.value?,
-        expires_at_ms: change.expires_at_ms,
+        expires_at_ms,
     };
     Some((space, pair))
 }

@@ -7,6 +7,7 @@ use std::io::{self, Seek};
 
 use bytes::Bytes;
 use strata_client::Timestamp;
+use strata_client::internal::is_unmarked_lock;
 use strata_proto::keyspacepb::{KeyspaceMeta, KeyspaceState};
 use strata_proto::kvrpcpb::KeyRange;
 use strata_proto::stratapb::{ArchiveHeader, StoredPair, Version1Use};
@@ -116,11 +117,11 @@ impl Pairs<'_> {
 
 /// Compares `part` of the archive in `file` with the cluster, whose transactional keys are read at
 /// `timestamp`. Fails at a difference in a disabled keyspace. A resumed undo passes the time at which
-/// its first run began as `since`.
+/// its first run began as `since`. All passes of one run must get the same `began`.
 pub(super) async fn pass(
     cluster: &Cluster,
     (file, part, uncertain): (&File, &ArchiveHeader, &[Uncertain]),
-    (since, timestamp): (Option<u64>, Timestamp),
+    (since, began, timestamp): (Option<u64>, Timestamp, Timestamp),
     mode: Mode<'_>,
     pace: &mut Pace,
     mut locks: Option<&mut LockNames<'_>>,
@@ -157,7 +158,8 @@ pub(super) async fn pass(
             mode,
             missing: &missing,
             disabled: &disabled,
-            now_ms: timestamp.physical as u64,
+            now: timestamp,
+            began,
             clock_ms: 0,
             later: since.map(|since| (since, timestamp.version())),
             pace,
@@ -210,7 +212,9 @@ struct Merge<'a, 'b> {
     missing: &'a [KeyRange],
     disabled: &'a [KeyspaceMeta],
     /// A pair that has expired by this time counts as absent, on both sides.
-    now_ms: u64,
+    now: Timestamp,
+    /// An unmarked lock that was held at this time counts as a lock, even if it has expired since.
+    began: Timestamp,
     /// The latest region clock so far.
     clock_ms: u64,
     /// In a resumed undo, the timestamps of its first run and of this one. Keys that were written
@@ -233,13 +237,19 @@ impl Merge<'_, '_> {
         wanted: Option<&StoredPair>,
         found: Option<&StoredPair>,
     ) -> Result<()> {
-        let [mut wanted, mut found] =
-            [wanted, found].map(|pair| pair.filter(|pair| !is_expired(pair, self.now_ms)));
-        // Writing a lock would revive a superseded token, and replacing one would evict its holder.
-        let is_lock = |pair: &StoredPair| self.space.expired_lock(pair).is_some();
+        let space = self.space;
+        let is_lock = |pair: &StoredPair| {
+            space.is_lock(pair)
+                || matches!(space.api(), Api::Txn(_))
+                    && is_unmarked_lock(&pair.value, self.now, self.began)
+        };
+        let [mut wanted, mut found] = [wanted, found].map(|pair| {
+            pair.filter(|pair| !is_expired(pair, self.now.physical as u64) || space.is_lock(pair))
+        });
         if let Some(lock) = wanted.into_iter().chain(found).find(|pair| is_lock(pair)) {
-            if let Some(locks) = self.locks.as_mut().filter(|_| wanted != found) {
-                locks.name(self.space, &lock.key);
+            let was_data = wanted.or(found).is_some_and(|pair| !space.is_lock(pair));
+            if let Some(locks) = self.locks.as_mut().filter(|_| was_data && wanted != found) {
+                locks.name(space, &lock.key);
             }
             (wanted, found) = (None, found.filter(|pair| !is_lock(pair)));
             self.counts.locks += u64::from(found.is_none());
@@ -247,7 +257,7 @@ impl Merge<'_, '_> {
         let Some(pair) = wanted.or(found) else {
             return Ok(());
         };
-        let (mode, space) = (self.mode, self.space);
+        let mode = self.mode;
         let observe = |change| {
             if let Mode::Count(observer) = mode {
                 observer(space, pair, change);

@@ -1,9 +1,7 @@
-//! Tells the user which keys a restore treats as locks.
+//! Tells the user about the data that an overwrite does not restore, because its key is used as a lock.
 //!
-//! A restore does not give an application's lock its earlier value, because that would revive an
-//! old holder's token. But only the form of its value shows that a key is a lock, and ordinary data
-//! can have the same form. These keys are therefore named, so that the user can notice such a
-//! mistake.
+//! Writing a lock would revive an old token, and replacing one would evict its holder. An overwrite
+//! therefore writes no key that is a lock now, or was one in the archive.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -15,7 +15,7 @@
 //!
 //! A target that has data is restored by `overwrite` instead, which writes the differences (`diff`).
 //! It first checks that they fit (`quotas`). `undo` overwrites with the cluster's own past, and
-//! checks what a resumed run discards (`later`). All of them name the `locks` that they treat specially.
+//! checks what a resumed run discards (`later`). Both leave `locks` alone.
 
 mod access;
 mod compare;
@@ -96,7 +96,7 @@ pub struct Restored {
     pub keys: u64,
     /// Number of selected keys that had expired before this run.
     pub expired: u64,
-    /// Number of restored keys that are locks. Nobody holds them.
+    /// Number of locks in the archive. Nobody holds them after the restore.
     pub locks: u64,
     /// Number of blocks that an earlier run had written, or `None` if there was no earlier run.
     pub resumed_blocks: Option<u64>,

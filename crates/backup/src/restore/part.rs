@@ -1,6 +1,7 @@
 //! What a restore takes from an archive, and what it writes for that.
 
 use strata_access::{KEYSPACE_ID_MAX, find_keyspace};
+use strata_client::internal::expired_lock;
 use strata_keys::Mode;
 use strata_proto::keyspacepb::KeyspaceMeta;
 use strata_proto::stratapb::{AccessPolicy, ArchiveHeader};
@@ -58,8 +59,8 @@ impl Part {
         Ok(id)
     }
 
-    /// Turns a block of the archive into the pairs to write. Returns the number of locks among them.
-    pub(super) fn adapt(&self, block: &mut Block) -> u64 {
+    /// Turns a block of the archive into the pairs to write. Returns the number of its locks.
+    pub(super) fn adapt(&self, block: &mut Block, start_ms: u64) -> u64 {
         block.clip(Scope {
             keyspace_id: self.source_id,
             ..Scope::of(&self.header)
@@ -73,17 +74,21 @@ impl Part {
         } else {
             Mode::Txn
         };
-        let mut locks = 0;
-        for pair in &mut block.pairs {
+        let (space, mut locks) = (block.space, 0);
+        block.pairs.retain_mut(|pair| {
             if let Some(id) = new_id {
-                pair.key = mode.key(id, block.space.user_key(&pair.key).1).into();
+                pair.key = mode.key(id, space.user_key(&pair.key).1).into();
             }
-            // The record stays, so that the next token is higher whatever the clocks show.
-            if let Some(expired) = block.space.expired_lock(pair) {
-                pair.value = expired.into();
-                locks += 1;
+            if !space.is_lock(pair) {
+                return true;
             }
-        }
+            locks += 1;
+            // If this cluster's clock is behind, a free lock must remember its token for a while.
+            if let Some((value, until_ms)) = expired_lock(&pair.value) {
+                (pair.value, pair.expires_at_ms) = (value.into(), until_ms);
+            }
+            pair.expires_at_ms > start_ms
+        });
         locks
     }
 }

@@ -108,7 +108,7 @@ impl Source {
             let (mut offset, mut keyspace_ids) = (reader.offset(), BTreeSet::new());
             while let Some(mut block) = reader.next_block()? {
                 progress.advance(block.bytes());
-                sums.locks += part.adapt(&mut block);
+                sums.locks += part.adapt(&mut block, start_ms);
                 if let Some(boundary) = chooser.before(&block) {
                     boundaries.push(boundary);
                     regions.push(Vec::new());
@@ -173,7 +173,7 @@ impl Verified {
                 send(Step::Skip(index.bytes.iter().take(first as usize).sum()))?;
                 for place in interleave(&index.regions).filter(|(number, _)| *number >= first) {
                     let mut block = read_block_at(&file, index.summary.header.id, place)?;
-                    part.adapt(&mut block);
+                    part.adapt(&mut block, index.sums.start_ms);
                     send(Step::Write(block))?;
                 }
                 Ok((index.summary, index.sums))
@@ -181,7 +181,7 @@ impl Verified {
             Verified::Stream(mut reader, mut sums) => {
                 let mut chooser = Boundaries::new(&part.header, sums.start_ms);
                 while let Some(mut block) = reader.next_block()? {
-                    sums.locks += part.adapt(&mut block);
+                    sums.locks += part.adapt(&mut block, sums.start_ms);
                     sums.add(block.space, &block.pairs);
                     let boundary = chooser.before(&block);
                     if block.number < first {

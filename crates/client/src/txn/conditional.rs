@@ -38,7 +38,7 @@ pub enum Check {
         /// The expected [`Item::committed`], or `None` if the key must be absent.
         committed: Option<Timestamp>,
     },
-    /// The token is unexpired when the transaction begins, and still current when it commits.
+    /// The token is current when the transaction commits.
     Lock {
         /// The lock's key.
         key: Bytes,
@@ -60,7 +60,7 @@ impl Check {
                     || (planted!(VersionNotCompared) && item.is_some() && committed.is_some())
             }
             Self::Lock { token, .. } => item
-                .and_then(|item| Lease::decode(&item.value))
+                .and_then(|item| Lease::decode(&item.value, item.is_lock))
                 .is_some_and(|lease| {
                     (lease.token == *token || planted!(TokenNotCompared)) && lease.is_live(now)
                 }),
@@ -309,11 +309,9 @@ async fn judge(
             }
         } else {
             allowance.take(item.value.len())?;
-            let (value, expires_at_ms) = (Bytes::copy_from_slice(&item.value), item.expires_at_ms);
-            stored[index - checks.len()] = Some(Stored {
-                value,
-                expires_at_ms,
-            });
+            let value = Bytes::copy_from_slice(&item.value);
+            stored[index - checks.len()] =
+                Some(Stored::new(value, item.expires_at_ms, item.is_lock));
             if matches!(writes[index - checks.len()], Write::Touch(..)) {
                 return Ok(());
             }

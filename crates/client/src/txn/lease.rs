@@ -1,8 +1,12 @@
 //! Locks for applications, which expire and have a fencing token.
 //!
-//! Such a lock is an ordinary transactional key, and each call changes it in one transaction. Its value is
-//! called a *lease* here, to tell it from the locks of the commit protocol. A lease names its owner, its
-//! token, and when it expires. Expiry is judged by the cluster's timestamps, so clients' clocks do not matter.
+//! Such a lock is a transactional key, and each call changes it in one transaction. Its value is called a
+//! *lease* here, to tell it from the locks of the commit protocol. A lease names its owner, its token, and
+//! when it expires.
+//!
+//! The key's record is *marked* as a lock, and the lock is held for as long as the key exists. The region's
+//! leader deletes it after its expiry, but does not count outages. A cluster below level 17 stores no
+//! marks. An unmarked lock is held until the time in its value, by the cluster's timestamps.
 //!
 //! A holder can be paused until its lease has expired, and then continue to write as if it still had the
 //! lock. Each acquisition therefore gets a *token*, by which others recognize and refuse an earlier holder.
@@ -12,22 +16,20 @@
 //! bring a lease from a cluster whose clock was ahead, with a token above this cluster's timestamps. The
 //! next token is then the stored one plus one.
 //!
-//! A holder can publish a *value*, such as its address. Older releases take a record with any other field
-//! for an application's data, and would neither fence its writes nor spare it in an undo. The value is
-//! therefore stored in the owner's field, after [`VALUE_MARK`] and a checksum of the key. An older release
-//! sees a lock with a longer owner, and keeps the value when it renews the lock.
+//! A holder can publish a *value*, such as its address. The documented record has no field for it, so it
+//! is stored in the owner's field, after [`VALUE_MARK`] and a checksum of the key.
 
 use super::retries::Locking;
-use super::{Transaction, TxnClient, TxnError, TxnResult};
+use super::snapshot::Stored;
+use super::{Item, Snapshot, Transaction, TxnClient, TxnError, TxnResult};
 use crate::Timestamp;
 use std::time::Duration;
-use strata_proto::kvrpcpb::DiskFullOpt;
+use strata_proto::kvrpcpb::{DiskFullOpt, StrataMark};
 
 const TTL_MIN: Duration = Duration::from_secs(3);
 const TTL_MAX: Duration = Duration::from_secs(3600);
-/// A holder measures its TTL on its own clock, but the lease expires by the cluster's time, which can
-/// jump. A new leader of region 1 advances it by up to a second, and that leader's clock can be ahead by
-/// another. The lock would then be free while its holder still relies on it, so this is added to each TTL.
+/// A holder measures its TTL on its own clock, but the lease expires by the cluster's time. This is added
+/// to each TTL, for the outages and jumps of that time that are too short for a store to notice.
 const GRACE: Duration = Duration::from_secs(2);
 /// Ten years. A lock's token is a timestamp from its acquisition, and nobody holds a lock for this
 /// long. A value that expires more than this after its token is therefore taken for an
@@ -72,28 +74,37 @@ pub struct LockHolder {
     pub owner: String,
     /// The holder's fencing token.
     pub token: u64,
-    /// What is left of the TTL. Others can acquire the lock 2 s after it has reached zero.
+    /// What is left of the TTL. Others can acquire the lock 2 s after it has reached zero, or later
+    /// after an outage.
     pub time_left: Duration,
     /// The [value](super::LockOptions::value) that the holder has published.
     pub value: Option<String>,
 }
 
-/// If `value` is a lock, returns the same lock after its expiry. A restore writes that instead of the
-/// original, so that the old holder does not get the lock back, and the next token is still higher.
+/// Returns a lock's value after its expiry, and the time in milliseconds from which new tokens are higher
+/// without it. Until then, a restored cluster needs that value.
 #[must_use]
-pub fn expired_lock(value: &[u8]) -> Option<String> {
-    let mut lease = Lease::decode(value)?;
+pub fn expired_lock(value: &[u8]) -> Option<(String, u64)> {
+    let mut lease = Lease::decode(value, false)?;
     lease.expires_ms = 0;
-    Some(lease.encode())
+    Some((lease.encode(), lease.outdated_ms() as u64))
 }
 
-/// Returns whether `value` is a lock that is held at `now`, or `None` if it cannot be a lock by then. An
+/// Returns whether an unmarked value, written up to `written`, can be a lock that is held at `now`. An
 /// application's record of the same form rarely has both a past time as its token, and a near expiry.
 #[must_use]
-pub fn is_held(value: &[u8], now: Timestamp) -> Option<bool> {
-    let lease = Lease::decode(value)?;
-    let is_lock = lease.token <= now.version() && lease.expires_in(now) <= TTL_MAX + GRACE;
-    is_lock.then(|| lease.is_live(now))
+pub fn is_unmarked_lock(value: &[u8], written: Timestamp, now: Timestamp) -> bool {
+    Lease::decode(value, false).is_some_and(|lease| {
+        lease.token <= written.version()
+            && lease.expires_in(written) <= TTL_MAX + GRACE
+            && lease.is_live(now)
+    })
+}
+
+/// Returns whether an item is a lock at `now`, with or without a mark.
+#[must_use]
+pub fn is_lock(item: &Item, now: Timestamp) -> bool {
+    item.is_lock || is_unmarked_lock(&item.value, item.committed, now)
 }
 
 /// The value of a lock's key.
@@ -104,6 +115,8 @@ pub(super) struct Lease {
     pub(super) owner: String,
     pub(super) token: u64,
     pub(super) expires_ms: i64,
+    /// Whether the record was read with the mark of a lock.
+    pub(super) is_marked: bool,
 }
 
 impl Lease {
@@ -118,10 +131,9 @@ impl Lease {
 
     /// Returns the lease in a key's value, or `None` if the value is other data.
     ///
-    /// Only its value shows that a key is a lock. If an application's own JSON were taken for an expired
-    /// lease, an acquisition would overwrite it, and an undo would skip it. So this accepts exactly what
-    /// `encode` returns.
-    pub(super) fn decode(value: &[u8]) -> Option<Self> {
+    /// If an application's own JSON were taken for an expired lease, an acquisition of that key would
+    /// overwrite it. So this accepts exactly what `encode` returns.
+    pub(super) fn decode(value: &[u8], is_marked: bool) -> Option<Self> {
         let fields = value.strip_prefix(br#"{"owner":""#)?;
         let fields = std::str::from_utf8(fields).ok()?.strip_suffix('}')?;
         let (fields, expires_ms) = fields.rsplit_once(r#"","expires_ms":"#)?;
@@ -130,6 +142,7 @@ impl Lease {
             owner: owner.replace(r#"\""#, "\"").replace(r"\\", "\\"),
             token: token.parse().ok()?,
             expires_ms: expires_ms.parse().ok()?,
+            is_marked,
         };
         // An application's record, such as a login session, can have exactly these fields. But its token
         // is typically a small number, which as a timestamp lies decades before its expiry. The token is compared
@@ -140,40 +153,65 @@ impl Lease {
             .then_some(lease)
     }
 
+    /// Returns the lease of a key that is used as a lock.
+    fn of(stored: Option<Stored>) -> Result<Option<Self>, LockError> {
+        let decode = |stored: Stored| Self::decode(&stored.value, stored.mark.is_lock());
+        stored
+            .map(|stored| decode(stored).ok_or(LockError::NotALock))
+            .transpose()
+    }
+
+    /// Reads the lease at `key`. The outer error is that of the read.
+    pub(super) async fn read(
+        snapshot: &Snapshot,
+        key: &[u8],
+    ) -> TxnResult<Result<Option<Self>, LockError>> {
+        Ok(Self::of(
+            snapshot.read(&snapshot.client.api.key(key)?).await?,
+        ))
+    }
+
+    /// Returns the time from which the cluster's timestamps are above the token. The key must stay until
+    /// then, or the next token could be lower.
+    fn outdated_ms(&self) -> i64 {
+        Timestamp::from_version(self.token).physical + 1
+    }
+
+    /// Returns whether the lock is held until its key is deleted. That is so unless it is unmarked, or its
+    /// key has to outlast it.
+    pub(super) fn ends_by_deletion(&self) -> bool {
+        self.is_marked && self.outdated_ms() <= self.expires_ms
+    }
+
     pub(super) fn is_live(&self, now: Timestamp) -> bool {
-        now.physical < self.expires_ms
+        self.ends_by_deletion() || now.physical < self.expires_ms
     }
 
-    /// Returns whether this lease has the expiry 0, with which a restore writes locks. Such a key
-    /// must not be cleaned up like other expired locks: a restore ends by comparing its range with
-    /// the backup, and would fail if the key were missing. Only the lock's next holder replaces it.
-    pub(super) fn is_restored(&self) -> bool {
-        self.expires_ms == 0
+    /// Returns the record to write.
+    pub(super) fn stored(&self, mark: StrataMark) -> Stored {
+        Stored {
+            value: self.encode().into(),
+            expires_at_ms: self.expires_ms.max(self.outdated_ms()) as u64,
+            mark,
+        }
     }
 
-    /// Returns how long it takes until others can acquire the lock.
+    /// Returns the time until the expiry in the value. An outage can postpone the lock's end.
     pub(super) fn expires_in(&self, now: Timestamp) -> Duration {
         Duration::from_millis(self.expires_ms.saturating_sub(now.physical).max(0) as u64)
     }
 
-    /// Splits the lock's `owner` field into the owner's name and, if the owner has published a
-    /// value, the checksum of the lock's key and that value.
-    fn parts(&self) -> (&str, Option<(&str, &str)>) {
+    /// Splits the lock's `owner` field into the owner's name and the value that it has published.
+    fn parts(&self) -> (&str, Option<&str>) {
         let parts = self
             .owner
             .split_once(VALUE_MARK)
-            .and_then(|(name, rest)| Some((name, Some(rest.split_at_checked(CHECKSUM_DIGITS)?))));
+            .and_then(|(name, rest)| Some((name, Some(rest.get(CHECKSUM_DIGITS..)?))));
         parts.unwrap_or((&self.owner, None))
     }
 
     pub(super) fn belongs_to(&self, owner: &str) -> bool {
         self.owner == owner || self.parts().0 == owner
-    }
-
-    /// Returns whether the record proves that it was written as the lock at `key`. Other data can have the
-    /// form of a lease, for example a copy in an application's log, but lacks the checksum of its own key.
-    pub(super) fn is_proven(&self, key: &[u8]) -> bool {
-        self.parts().1.is_some_and(|(sum, _)| sum == checksum(key))
     }
 
     pub(super) fn holder(&self, now: Timestamp) -> LockHolder {
@@ -182,19 +220,16 @@ impl Lease {
             owner: name.to_owned(),
             token: self.token,
             time_left: self.expires_in(now).saturating_sub(GRACE),
-            value: published.map(|(_, value)| value.to_owned()),
+            value: published.map(str::to_owned),
         }
     }
-}
-
-fn checksum(key: &[u8]) -> String {
-    format!("{:0CHECKSUM_DIGITS$x}", crc32fast::hash(key))
 }
 
 /// Returns the `owner` field for a lock whose holder publishes `value`: the owner's name, a
 /// separator, a checksum of the lock's key, and the value.
 fn owner_with_value(key: &[u8], owner: &str, value: &str) -> TxnResult<String> {
-    let field = format!("{owner}{VALUE_MARK}{}{value}", checksum(key));
+    let checksum = crc32fast::hash(key);
+    let field = format!("{owner}{VALUE_MARK}{checksum:0CHECKSUM_DIGITS$x}{value}");
     if owner.contains(VALUE_MARK) || !is_valid_owner(&field) {
         let bytes_max = OWNER_BYTES_MAX - VALUE_MARK.len_utf8() - CHECKSUM_DIGITS;
         return Err(TxnError::InvalidArgument(format!(
@@ -217,11 +252,9 @@ pub(super) enum Claim<'a> {
 }
 
 impl Claim<'_> {
-    /// Returns the caller's lease, given the key's value: the one that it holds, or a new one if it is
+    /// Returns the caller's lease, given the stored one: the one that it holds, or a new one if it is
     /// acquiring a free lock. `try_change` then sets its expiry.
-    fn lease(self, value: Option<&[u8]>, now: Timestamp) -> Result<Lease, LockError> {
-        let stored = value.map(|value| Lease::decode(value).ok_or(LockError::NotALock));
-        let stored = stored.transpose()?;
+    fn lease(self, stored: Option<Lease>, now: Timestamp) -> Result<Lease, LockError> {
         let lowest = stored
             .as_ref()
             .map_or(Some(0), |old| old.token.checked_add(1));
@@ -230,6 +263,7 @@ impl Claim<'_> {
                 owner: owner.to_owned(),
                 token: lowest.ok_or(LockError::NotALock)?.max(now.version()),
                 expires_ms: 0,
+                is_marked: false,
             }),
             (Self::Owner(owner), Some(lease)) if lease.belongs_to(owner) => Ok(lease),
             (Self::Owner(_), Some(lease)) => Err(LockError::Held {
@@ -349,14 +383,10 @@ impl TxnClient {
     /// [`LockError::NotALock`] or [`LockError::Txn`].
     pub async fn lock_holder(&self, key: &[u8]) -> Result<Option<LockHolder>, LockError> {
         let now = self.timestamp().await?;
-        let Some(value) = self.snapshot(now).get(key).await? else {
-            return Ok(None);
-        };
-        let lease = Lease::decode(&value).ok_or(LockError::NotALock)?;
-        // A client that waits for a lock has a key in that lock's queue, whose value has the same
-        // form as a lock's. A caller that scans a prefix and asks about each key must not be told
-        // that such a waiter holds a lock.
-        Ok((lease.is_live(now) && !is_place(key)).then(|| lease.holder(now)))
+        let lease = Lease::read(&self.snapshot(now), key).await??;
+        // A waiter's record has the same form as a lock's.
+        let lease = lease.filter(|lease| lease.is_live(now) && !is_place(key));
+        Ok(lease.map(|lease| lease.holder(now)))
     }
 
     /// Extends the caller's lease, or without a `ttl` deletes it. Returns its token.
@@ -366,8 +396,8 @@ impl TxnClient {
             Claim::Token(_) => true,
             Claim::Owner(_) => {
                 let now = self.timestamp().await?;
-                let stored = self.snapshot(now).get(change.key).await?;
-                change.claim.lease(stored.as_deref(), now)?.is_live(now)
+                let stored = Lease::read(&self.snapshot(now), change.key).await??;
+                change.claim.lease(stored, now)?.is_live(now)
             }
         };
         // Each fenced write of the holder briefly locks this key, to check its token. If the holder writes
@@ -388,7 +418,7 @@ pub(super) async fn try_change(
     change: Change<'_>,
 ) -> TxnResult<Result<u64, LockError>> {
     let key = change.key;
-    let stored = txn.get_for_update(key).await?;
+    let stored = txn.read_for_update(key).await?;
     // A pessimistic transaction may have waited for the key, and then reads what was written after
     // it began. Its start timestamp is then too old to serve as the current time: as a new token,
     // it could be lower than an earlier holder's, and a lease that has expired since would look
@@ -397,7 +427,7 @@ pub(super) async fn try_change(
         Some(_) => txn.snapshot.client.timestamp().await?,
         None => txn.start_timestamp(),
     };
-    let mut lease = match change.claim.lease(stored.as_deref(), now) {
+    let mut lease = match Lease::of(stored).and_then(|stored| change.claim.lease(stored, now)) {
         Ok(lease) => lease,
         Err(refused) => {
             // The rollback only frees the key sooner. If it fails, the transaction's lock on the key
@@ -406,20 +436,27 @@ pub(super) async fn try_change(
             return Ok(Err(refused));
         }
     };
+    let mut mark = match lease.is_live(now) {
+        true => StrataMark::Renewal,
+        false => StrataMark::Lock,
+    };
     if let Some(value) = change.value {
-        lease.owner = owner_with_value(key, lease.parts().0, value)?;
+        let owner = owner_with_value(key, lease.parts().0, value)?;
+        if owner != lease.owner {
+            (lease.owner, mark) = (owner, StrataMark::Lock);
+        }
     }
     match change.ttl {
         Some(ttl) => {
             let expires_ms = now.physical + (ttl + GRACE).as_millis() as i64;
             lease.expires_ms = lease.expires_ms.max(expires_ms);
-            txn.put(key, lease.encode()).await?;
+            txn.put_stored(key, lease.stored(mark)).await?;
         }
         // A release normally deletes the key. But after a restore, this token may be ahead of the cluster's
         // timestamps, and the next holder would get a lower one. The key then stays, as an expired lease.
         None if lease.token >= now.version() => {
             lease.expires_ms = 0;
-            txn.put(key, lease.encode()).await?;
+            txn.put_stored(key, lease.stored(mark)).await?;
         }
         None => txn.delete(key).await?,
     }
@@ -443,6 +480,7 @@ mod tests {
             owner: owner.into(),
             token: 7,
             expires_ms: 100,
+            is_marked: false,
         }
     }
 
@@ -450,32 +488,30 @@ mod tests {
     fn only_encoded_leases_are_decoded() {
         for owner in ["é", r"\", r#"\\"\"#, r#"","token":"1"#] {
             assert_eq!(
-                Lease::decode(lease(owner).encode().as_bytes()),
+                Lease::decode(lease(owner).encode().as_bytes(), false),
                 Some(lease(owner))
             );
         }
         let extended = br#"{"owner":"a","x":"b","token":"7","expires_ms":100}"#;
-        assert_eq!(Lease::decode(extended), None);
+        assert_eq!(Lease::decode(extended, false), None);
     }
 
     #[test]
-    fn value_is_part_of_the_owners_field_and_proves_only_its_own_key() {
+    fn value_is_part_of_the_owners_field() {
         let longest = "v".repeat(244);
         for value in ["", "10.0.0.1:80", r#"{"a":"\"}"#, "\u{fdd0}é", &longest] {
             let written = lease(&owner_with_value(b"key", "a", value).unwrap());
-            let read = Lease::decode(written.encode().as_bytes()).unwrap();
+            let read = Lease::decode(written.encode().as_bytes(), true).unwrap();
             let holder = read.holder(Timestamp::from_version(0));
             assert_eq!(
                 (&*holder.owner, holder.value.as_deref()),
                 ("a", Some(value))
             );
             assert!(read.belongs_to("a") && !read.belongs_to("b"));
-            assert!(read.is_proven(b"key") && !read.is_proven(b"copy"));
         }
         for value in ["\n", &format!("{longest}v")] {
             assert!(owner_with_value(b"key", "a", value).is_err());
         }
-        assert!(!lease("a").is_proven(b"key"));
         // Clusters store these bytes in their locks, so the format must not change.
         assert_eq!(
             owner_with_value(b"123456789", "a", "v").unwrap(),
@@ -515,16 +551,33 @@ mod tests {
     }
 
     #[test]
-    fn lease_belongs_to_its_owner_until_it_expires() {
-        let value = lease("a").encode();
+    fn unmarked_value_is_a_lock_only_while_a_holder_can_rely_on_it() {
+        const NOW_MS: u64 = 1_799_000_000_000;
+        let now = Timestamp::from_version(NOW_MS << 18);
+        for (token, expires_ms, is_lock) in [
+            (NOW_MS << 18, NOW_MS + 3_602_000, true),
+            (NOW_MS << 18, NOW_MS + 3_603_000, false),
+            (NOW_MS << 18, NOW_MS, false),
+            (8_817_263_549_102_938_475, NOW_MS + 5000, false),
+        ] {
+            let value = format!(r#"{{"owner":"a","token":"{token}","expires_ms":{expires_ms}}}"#);
+            assert_eq!(
+                is_unmarked_lock(value.as_bytes(), now, now),
+                is_lock,
+                "{value}"
+            );
+        }
+    }
+
+    #[test]
+    fn lease_belongs_to_its_owner_until_it_expires_or_with_a_mark_is_deleted() {
         let at = |physical| Timestamp {
             physical,
             logical: 0,
         };
         let token = |claim: Claim<'_>, ms| {
-            claim
-                .lease(Some(value.as_bytes()), at(ms))
-                .map(|lease| lease.token)
+            let lease = claim.lease(Some(lease("a")), at(ms));
+            lease.map(|lease| lease.token)
         };
         assert_eq!(token(Claim::Owner("a"), 99), Ok(7));
         assert_eq!(token(Claim::Token(7), 99), Ok(7));
@@ -535,9 +588,17 @@ mod tests {
         assert_eq!(token(Claim::Token(6), 99), Err(LockError::Lost));
         assert_eq!(token(Claim::Token(7), 100), Err(LockError::Lost));
         assert_eq!(token(Claim::Owner("a"), 100), Ok(at(100).version()));
-        assert_eq!(
-            Claim::Owner("a").lease(Some(b"data"), at(0)),
-            Err(LockError::NotALock)
-        );
+        let marked = |token| Lease {
+            token,
+            is_marked: true,
+            ..lease("a")
+        };
+        assert!(marked(7).is_live(at(5000)));
+        // The key of a token that is ahead of the clock outlasts its lock.
+        let ahead = marked(at(9000).version());
+        assert!(ahead.is_live(at(99)) && !ahead.is_live(at(100)));
+        assert_eq!(ahead.stored(StrataMark::Lock).expires_at_ms, 9001);
+        let data = Stored::new("data".into(), 0, false);
+        assert_eq!(Lease::of(Some(data)), Err(LockError::NotALock));
     }
 }

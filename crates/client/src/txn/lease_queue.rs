@@ -2,7 +2,7 @@
 //!
 //! Waiters run in different processes, so their queue is stored in the cluster. Each has a *place*: a key
 //! next to the lock's key, whose value is a lease with the waiter's *ticket* as its token. The ticket is the
-//! timestamp of its arrival. Because places are leases, undo and restores treat them as locks. Their keys are
+//! timestamp of its arrival. Places expire, and are marked so that other scans omit them. Their keys are
 //! reused, because a scan would otherwise pass over the deleted keys of all earlier waiters.
 //!
 //! The queue only decides who tries next. The lock's own key alone excludes a second holder, so a lost or
@@ -19,6 +19,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::{select, try_join};
 use futures::{TryStreamExt, future::ready};
+use strata_proto::kvrpcpb::StrataMark;
 
 use super::lease::{Change, Claim, Lease, PLACE_INFIX, is_place, try_change};
 use super::retries::Locking;
@@ -50,6 +51,9 @@ const POLL_PAUSE_MIN: Duration = Duration::from_millis(1);
 const TURN_TIME_MIN: Duration = Duration::from_millis(4);
 /// If a waiter cannot watch the lock's key, it checks the lock again after this long.
 const UNWATCHED_PAUSE: Duration = Duration::from_millis(500);
+/// A waiter learns from its watch when an expired lock is deleted. In case the watch stalls, it also
+/// checks the lock this long after the expiry, and then at this interval.
+const DELETION_PAUSE: Duration = Duration::from_secs(1);
 /// A waiter checks the lock at least this often, because a watch can stall and the cluster's time
 /// can jump. Waiters that find the queue full check only at this interval, unless the lock is free.
 const PAUSE_MAX: Duration = Duration::from_secs(5);
@@ -252,10 +256,11 @@ impl<'a> LockWaiter<'a> {
 
     async fn try_step(&self, mut txn: Transaction, ticket: u64) -> TxnResult<Step> {
         let (at, key) = (txn.start_timestamp(), self.change.key);
-        let (stored, mut queue) = try_join(txn.get(key), Queue::read(&txn, key)).await?;
-        let holder = match stored.map(|value| Lease::decode(&value)) {
-            Some(None) => return Ok(Step::Ended(Err(LockError::NotALock))),
-            lease => lease.flatten().filter(|lease| lease.is_live(at)),
+        let (stored, mut queue) =
+            try_join(Lease::read(&txn.snapshot, key), Queue::read(&txn, key)).await?;
+        let holder = match stored {
+            Ok(lease) => lease.filter(|lease| lease.is_live(at)),
+            Err(error) => return Ok(Step::Ended(Err(error))),
         };
         if (holder.as_ref()).is_some_and(|lease| lease.belongs_to(self.owner)) {
             return Ok(Step::Renew);
@@ -308,11 +313,13 @@ impl<'a> LockWaiter<'a> {
                 owner: self.owner.to_owned(),
                 token: ticket,
                 expires_ms: at.physical + PLACE_TTL.as_millis() as i64,
+                is_marked: false,
             };
-            txn.put(&key, lease.encode()).await?;
+            txn.put_stored(&key, lease.stored(StrataMark::Waiter))
+                .await?;
         }
         match txn.commit().await {
-            // The cluster may refuse to store the waiter's place in the queue, because of a quota
+            // The cluster may refuse to store the waiter's place in the queue, because of a full disk
             // or the limit on a key's length. The caller then still waits for the lock, without a
             // place.
             Ok(_) | Err(TxnError::Refused(_)) => {}
@@ -335,6 +342,9 @@ impl<'a> LockWaiter<'a> {
         let backend = self.client.backend();
         let due = match seen.is_free {
             true => self.patience(seen.blocker.token, seen.rank.unwrap_or(FRONT as u32)),
+            false if seen.blocker.ends_by_deletion() => {
+                seen.blocker.expires_in(seen.at) + DELETION_PAUSE
+            }
             false => seen.blocker.expires_in(seen.at),
         };
         let now = backend.now();
@@ -403,6 +413,7 @@ impl Drop for LockWaiter<'_> {
 struct Queue {
     /// The keys and leases of the waiters, by ticket.
     live: Vec<(Bytes, Lease)>,
+    /// Unmarked places do not vanish when they expire.
     expired: Vec<Bytes>,
     /// An unused key in the lock's queue, which a new waiter can take as its place. `None` if the
     /// queue is full.
@@ -425,7 +436,7 @@ impl Queue {
         );
         let (mut live, mut expired) = (Vec::new(), Vec::new());
         for (key, value) in rows {
-            match Lease::decode(&value).filter(|_| is_place(&key)) {
+            match Lease::decode(&value, false).filter(|_| is_place(&key)) {
                 Some(place) if place.is_live(now) => live.push((key, place)),
                 Some(_) => expired.push(key),
                 None => {}

@@ -71,7 +71,8 @@ async fn follow(
     if since.is_none() {
         doubt();
     }
-    let is_own = |value: &[u8]| Lease::decode(value).is_some_and(|lease| lease.token == token);
+    let is_own =
+        |value: &[u8]| Lease::decode(value, false).is_some_and(|lease| lease.token == token);
     while let Some(event) = events.try_next().await? {
         match event {
             WatchEvent::Put { value, .. } if is_own(&value) => {}

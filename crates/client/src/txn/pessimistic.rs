@@ -82,9 +82,12 @@ impl Locks {
         self.prepare(keys).await?;
         let (_, response) = self.acquire_first(keys, true).await?;
         match (&response.values[..], &response.not_founds[..]) {
-            ([value], [not_found]) => Ok((!not_found).then(|| Stored {
-                value: value.clone(),
-                expires_at_ms: response.strata_expires_at_ms,
+            ([value], [not_found]) => Ok((!not_found).then(|| {
+                Stored::new(
+                    value.clone(),
+                    response.strata_expires_at_ms,
+                    response.strata_is_lock,
+                )
             })),
             _ => Err(TxnError::Malformed(
                 "a lock was granted without its value".into(),

@@ -5,7 +5,7 @@ use super::{ApiVersion, TxnClient, TxnError, TxnResult};
 use crate::Timestamp;
 use bytes::Bytes;
 use std::collections::BTreeMap;
-use strata_proto::kvrpcpb;
+use strata_proto::kvrpcpb::{self, StrataMark};
 
 /// Maximum size of a response that has several items.
 const ITEMS_BYTES_MAX: u32 = 1 << 20;
@@ -22,6 +22,8 @@ pub struct Item {
     /// When the key expires, in milliseconds since 1970, or 0 if it never does. [`Snapshot::ttl`]
     /// returns the time that is left.
     pub expires_at_ms: u64,
+    /// Whether the key is a [lock](TxnClient::acquire_lock), which lasts until it is deleted.
+    pub is_lock: bool,
 }
 
 /// A value, with its expiry time as in [`Item`].
@@ -29,6 +31,22 @@ pub struct Item {
 pub(super) struct Stored {
     pub(super) value: Bytes,
     pub(super) expires_at_ms: u64,
+    /// Reads tell only locks from data.
+    pub(super) mark: StrataMark,
+}
+
+impl Stored {
+    pub(super) fn new(value: Bytes, expires_at_ms: u64, is_lock: bool) -> Self {
+        let mark = match is_lock {
+            true => StrataMark::Lock,
+            false => StrataMark::Data,
+        };
+        Self {
+            value,
+            expires_at_ms,
+            mark,
+        }
+    }
 }
 
 impl Item {
@@ -43,6 +61,7 @@ impl Item {
             value: pair.value,
             committed: Timestamp::from_version(pair.commit_ts),
             expires_at_ms: pair.strata_expires_at_ms,
+            is_lock: pair.strata_is_lock,
         })
     }
 }
@@ -164,10 +183,12 @@ impl Snapshot {
         loop {
             let response = attempts.send_to(key, request).await?;
             if response.error.is_none() {
-                return Ok((!response.not_found).then_some(Stored {
-                    value: response.value,
-                    expires_at_ms: response.strata_expires_at_ms,
-                }));
+                let stored = Stored::new(
+                    response.value,
+                    response.strata_expires_at_ms,
+                    response.strata_is_lock,
+                );
+                return Ok((!response.not_found).then_some(stored));
             }
             let locks = self.client.api.locks(response.error)?;
             attempts.wait_for(locks, Some(self.version)).await?;

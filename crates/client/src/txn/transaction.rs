@@ -11,7 +11,7 @@ use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use strata_planted_faults::planted;
-use strata_proto::kvrpcpb::{Mutation, Op};
+use strata_proto::kvrpcpb::{Mutation, Op, StrataMark};
 
 /// A transaction, which reads from one snapshot and commits its writes atomically.
 ///
@@ -252,10 +252,11 @@ impl Transaction {
         value: Bytes,
         expires_at_ms: u64,
     ) -> TxnResult<()> {
-        let stored = Stored {
-            value,
-            expires_at_ms,
-        };
+        self.put_stored(key, Stored::new(value, expires_at_ms, false))
+            .await
+    }
+
+    pub(super) async fn put_stored(&mut self, key: &[u8], stored: Stored) -> TxnResult<()> {
         self.write(self.key(key)?, Change::Put(stored)).await
     }
 
@@ -274,10 +275,7 @@ impl Transaction {
     /// transaction, this call detects only a key that the transaction itself has written. If the
     /// key exists in the store, [`Self::commit`] returns the error.
     pub async fn insert(&mut self, user_key: &[u8], value: impl Into<Bytes>) -> TxnResult<()> {
-        let stored = Stored {
-            value: value.into(),
-            expires_at_ms: 0,
-        };
+        let stored = Stored::new(value.into(), 0, false);
         let (key, change) = (self.key(user_key)?, Change::Put(stored));
         if self.locks.is_none() && self.written(&key).is_none() {
             let inserted = true;
@@ -374,10 +372,15 @@ fn mutation((key, entry): (Bytes, Entry)) -> Mutation {
         Change::Put(Stored {
             value,
             expires_at_ms,
+            mark,
         }) => {
             let mut put = put(key, value, expires_at_ms);
             if entry.inserted && expires_at_ms == 0 {
                 put.set_op(Op::Insert);
+            } else if mark != StrataMark::Data {
+                // An older store takes this for a permanent put, instead of refusing it.
+                put.set_op(Op::Put);
+                put.set_strata_mark(mark);
             }
             return put;
         }

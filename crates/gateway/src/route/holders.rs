@@ -1,7 +1,7 @@
 //! Lists the holders of the locks under a prefix, and waits for that list to change.
 //!
-//! A renewal is a commit that leaves the list as it is, and an expiry changes the list without a commit. A
-//! waiting request therefore compares lists, after each commit in the range and at the earliest expiry. Many
+//! A renewal is a commit that leaves the list as it is, and an unmarked lock expires without a commit. A
+//! waiting request therefore compares lists, after each commit in the range and at the first such expiry. Many
 //! requests can wait for one busy prefix, so they share these reads.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -135,9 +135,6 @@ async fn read(call: &Call<'_>, prefix: &[u8], at: Option<Version>) -> Result<Lis
     })?;
     if list.is_cut {
         return Err(Code::TooLarge.because("the prefix has over 4 MiB of data: use a longer one"));
-    }
-    for (key, token) in &list.abandoned {
-        (call.gateway.reaper).note(&clients, key, *token, Duration::ZERO);
     }
     let mut hasher = DefaultHasher::new();
     for (key, holder) in &list.holders {

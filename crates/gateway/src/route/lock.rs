@@ -93,7 +93,6 @@ pub(super) async fn acquire(call: &Call<'_>) -> Result<Response> {
             Box::pin(await_turn(call, client, waiter, deadline)).await?
         }
     };
-    call.gateway.reaper.note(&clients, key, token, ttl);
     Ok(content(JSON, json::line(&json!({ "token": Text(token) }))))
 }
 
@@ -149,6 +148,5 @@ pub(super) async fn release(call: &Call<'_>) -> Result<Response> {
         .ok_or_else(|| invalid("token", expected))?;
     let clients = call.clients().await?;
     clients.txn.release_lock(&call.key, token).await?;
-    (call.gateway.reaper).forget(&(clients.scope, call.key.clone()), token);
     Ok(no_content())
 }

@@ -17,7 +17,7 @@ use strata_raftstore::{FEED_FAMILIES, Journal, JournalItem, RegionVersion};
 use strata_storage::{Direction, keys, raw_value};
 
 use crate::error::{Error, Result};
-use crate::mvcc::{Api, Reader, Span, Write, WriteKind, split_timestamp, user_key};
+use crate::mvcc::{Api, Reader, Span, Write, WriteKind, is_hidden, split_timestamp, user_key};
 use crate::timestamp::Timestamp;
 
 /// A page ends with the change that reaches this size.
@@ -392,10 +392,11 @@ impl<'a> Builder<'a> {
             (change.key, change.commit_ts) = (user_key(prefix)?, commit_ts.0);
             let write = Write::decode(&stored)
                 .ok_or_else(|| Error::corrupt("write record", &change.key))?;
-            if !write.is_change() {
+            let hides = |range: &FeedRange| is_hidden(&change.key, write.mark, &range.start);
+            if !write.is_change() || self.request.ranges.iter().all(hides) {
                 return Ok(());
             }
-            change.expires_at_ms = write.expires_at_ms;
+            (change.expires_at_ms, change.mark) = (write.visible_expiry_ms(), write.mark.into());
             change.value = match self.request.skips_values {
                 true => {
                     change.start_ts = write.start_ts.0;

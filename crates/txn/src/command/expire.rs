@@ -1,15 +1,18 @@
 //! Finds the puts that have expired, and deletes their keys.
 //!
 //! The deletion is a one-phase commit, so watches, histories and garbage collection treat it like
-//! any other. Reads do not depend on it, because they compare the expiry time with their own.
+//! any other. Reads do not depend on it, because they compare the expiry time with their own. An
+//! application's lock differs: it lasts until its deletion, which [`Downtime`] postpones.
 
 use std::ops::ControlFlow::{Break, Continue};
 
 use bytes::Bytes;
+use strata_proto::kvrpcpb::LockInfo;
 
 use crate::error::Result;
 use crate::mvcc::{Batch, Reader, Span, Write, WriteKind, split_timestamp, user_key};
 use crate::timestamp::Timestamp;
+use crate::uptime::Downtime;
 
 /// Maximum number of index entries in a [`Piece`]. One due key costs a scan of its piece, and each
 /// piece costs the leader a timer.
@@ -79,39 +82,55 @@ pub(crate) fn survey(
 /// What to do with some puts that were due.
 #[derive(Debug)]
 pub(crate) struct Expired {
-    /// The keys to delete, each with its expiry time.
-    pub keys: Vec<(Bytes, u64)>,
+    /// The keys to delete, each with its put.
+    pub keys: Vec<(Bytes, Write)>,
     /// The lowest timestamp at which they may be deleted.
     pub floor: Timestamp,
-    /// The puts that must stay for now, each with its expiry time.
+    /// The puts that must stay for now, each with the time at which it ends.
     pub kept: Vec<(Put, u64)>,
+    /// The expired locks of transactions that keep applications' locks from ending.
+    pub blockers: Vec<LockInfo>,
     /// Removes the other puts from the index.
     batch: Batch,
 }
 
 /// Decides which puts have expired by `now`, and are still their keys' values.
-pub(crate) fn check(reader: &Reader<'_>, puts: &[Put], now: Timestamp) -> Result<Expired> {
+pub(crate) fn check(
+    reader: &Reader<'_>,
+    puts: &[Put],
+    now: Timestamp,
+    downtime: &Downtime,
+) -> Result<Expired> {
     let mut expired = Expired {
         keys: Vec::new(),
         floor: now.next(),
         kept: Vec::new(),
+        blockers: Vec::new(),
         batch: reader.batch(),
     };
     for (key, commit_ts) in puts {
         let history = reader.history(key)?;
         let latest = reader.latest_change(key, &history)?;
         if let Some((_, put)) = latest.filter(|(ts, put)| ts == commit_ts && put.is_expiring()) {
+            let end_ms = match put.is_lease() {
+                true => downtime.end_ms(put.start_ts.physical_ms(), put.expires_at_ms),
+                false => put.expires_at_ms,
+            };
+            let is_due = end_ms <= now.physical_ms();
             // A transaction may have seen the value, unless it has locked the key after the expiry.
-            let is_locked = reader.lock(key)?.is_some_and(|lock| {
+            let lock = reader.lock(key)?.filter(|lock| {
                 !lock.is_pessimistic() || !put.has_expired(lock.for_update_ts.physical_ms())
             });
-            if is_locked || !put.has_expired(now.physical_ms()) {
-                let kept = (key.clone(), *commit_ts);
-                expired.kept.push((kept, put.expires_at_ms));
+            if lock.is_some() || !is_due {
+                // A holder can die during a renewal or a fenced write. Waiters only read the key, so
+                // they would not resolve that transaction.
+                let blocker = lock.filter(|lock| is_due && put.is_lease() && lock.is_expired(now));
+                (expired.blockers).extend(blocker.map(|lock| lock.into_summary(key.clone())));
+                expired.kept.push(((key.clone(), *commit_ts), end_ms));
                 continue;
             }
             expired.floor = expired.floor.max(history.newest_ts.next());
-            expired.keys.push((key.clone(), put.expires_at_ms));
+            expired.keys.push((key.clone(), put));
         }
         expired.batch.delete_expiry(key, *commit_ts);
     }
@@ -126,10 +145,11 @@ impl Expired {
             "keys expire at {commit_ts}, below the floor {}",
             self.floor
         );
-        for (key, expires_at_ms) in self.keys {
+        for (key, put) in self.keys {
             let deletion = Write {
                 kind: WriteKind::Delete,
-                expires_at_ms,
+                expires_at_ms: put.expires_at_ms,
+                mark: put.mark,
                 ..Write::rollback(start_ts)
             };
             self.batch.put_write(&key, commit_ts, &deletion);

@@ -44,12 +44,13 @@ fn get_one(
     let Some((commit_ts, write)) = change.filter(|(_, write)| write.is_live(read.clock_ms)) else {
         return Ok(None);
     };
-    let strata_expires_at_ms = write.expires_at_ms;
+    let (strata_expires_at_ms, strata_is_lock) = (write.visible_expiry_ms(), write.is_lease());
     Ok(reader.value_of(key, write)?.map(|value| KvPair {
         key: key.clone(),
         value,
         commit_ts: if need_commit_ts { commit_ts.0 } else { 0 },
         strata_expires_at_ms,
+        strata_is_lock,
         error: None,
     }))
 }

@@ -53,7 +53,8 @@ pub(crate) fn pessimistic_lock(
         }
         if request.return_values {
             if let (Some((_, write)), []) = (&put, &response.values[..]) {
-                response.strata_expires_at_ms = write.expires_at_ms;
+                response.strata_expires_at_ms = write.visible_expiry_ms();
+                response.strata_is_lock = write.is_lease();
             }
             let value = put
                 .map(|(_, write)| reader.value_of(key, write))

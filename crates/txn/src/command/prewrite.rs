@@ -24,7 +24,7 @@ use strata_proto::kvrpcpb::prewrite_request::PessimisticAction;
 use strata_proto::kvrpcpb::write_conflict::Reason;
 use strata_proto::kvrpcpb::{
     Assertion, AssertionFailed, AssertionLevel, KeyError, Mutation, Op, PrewriteRequest,
-    PrewriteResponse,
+    PrewriteResponse, StrataMark,
 };
 
 use crate::error::{Error, Result, already_exists, locked, shown, write_conflict};
@@ -240,6 +240,8 @@ impl KeyCheck<'_> {
             other => other,
         };
         let value = (kind == Op::Put).then(|| value.clone());
+        let mark = self.mark(change.as_ref().map(|(_, write)| write));
+        let expires = op == Op::StrataExpiringPut || (op == Op::Put && mark != StrataMark::Data);
         let is_short = |value: &Bytes| value.len() <= SHORT_VALUE_BYTES_MAX;
         let replaces_lock = own.is_some();
         let own = own.unwrap_or_default();
@@ -255,10 +257,12 @@ impl KeyCheck<'_> {
             last_change_ts: (kind == Op::Lock)
                 .then(|| change.map_or(Timestamp::ZERO, |(ts, _)| ts)),
             pointer_ts: self.pointer_ts(),
-            expires_at_ms: match op {
-                Op::StrataExpiringPut => self.mutation.strata_expires_at_ms,
-                _ => 0,
+            expires_at_ms: if expires {
+                self.mutation.strata_expires_at_ms
+            } else {
+                0
             },
+            mark,
             ..Lock::default()
         };
         Ok(Some(StagedKey {
@@ -268,6 +272,20 @@ impl KeyCheck<'_> {
             long_value: value.filter(|value| !is_short(value)),
             replaces_lock,
         }))
+    }
+
+    /// Returns the mark of the key's next version, given its last put or deletion. A hidden version
+    /// never replaces a visible value, because scans and feeds would miss the end of that value.
+    fn mark(&self, last: Option<&Write>) -> StrataMark {
+        use StrataMark::{Data, Lock, Renewal, Waiter};
+        let current = last.filter(|write| write.kind == WriteKind::Put);
+        let current = current.map(|put| put.mark);
+        match (self.mutation.op(), self.mutation.strata_mark(), current) {
+            (Op::Put, Renewal, Some(Lock | Renewal)) => Renewal,
+            (Op::Put, Lock | Renewal, _) => Lock,
+            (Op::Put, Waiter, None | Some(Waiter)) | (Op::Del, _, Some(Waiter)) => Waiter,
+            _ => Data,
+        }
     }
 
     /// Computes [`Lock::pointer_ts`], an upper bound on the timestamps of the key's rollback
@@ -347,7 +365,9 @@ impl KeyCheck<'_> {
         let Some((commit_ts, write)) = &self.history.last_commit else {
             return Ok(false);
         };
-        if self.action.is_some() || write.kind != WriteKind::Delete || write.expires_at_ms == 0 {
+        // An application's lock is visible until its deletion.
+        let is_expiry = write.kind == WriteKind::Delete && write.expires_at_ms != 0;
+        if self.action.is_some() || !is_expiry || write.mark.is_lock() {
             return Ok(false);
         }
         let (mut is_unseen, start_ts) = (false, self.start_ts());

@@ -11,7 +11,7 @@ use strata_storage::Direction;
 use super::ResponseSize;
 use super::get::locked_pair;
 use crate::error::Result;
-use crate::mvcc::{ReadAt, Reader, Span, Visibility, scan_versions};
+use crate::mvcc::{ReadAt, Reader, Span, Visibility, is_hidden, scan_versions};
 
 /// The keys in `[start, end)`; an empty `end` is unbounded.
 pub(crate) struct Scan {
@@ -21,6 +21,8 @@ pub(crate) struct Scan {
     pub limit: usize,
     pub key_only: bool,
     pub need_commit_ts: bool,
+    /// The start of the range of which this scan is a page, if the client has named it.
+    pub whole_start: Bytes,
     /// If set, keys outside these ranges are skipped, and do not count towards the limit.
     pub within: Option<KeyRanges>,
 }
@@ -82,10 +84,11 @@ fn scan_span(
         scan.direction,
         read.ts,
         |key, commit_ts, write| {
-            if !write.is_live(read.clock_ms) {
+            if !write.is_live(read.clock_ms) || is_hidden(&key, write.mark, &scan.whole_start) {
                 return Ok(Continue(()));
             }
-            let strata_expires_at_ms = write.expires_at_ms;
+            let (strata_expires_at_ms, strata_is_lock) =
+                (write.visible_expiry_ms(), write.is_lease());
             let value = if scan.key_only {
                 None
             } else {
@@ -98,6 +101,7 @@ fn scan_span(
                     value: value.unwrap_or_default(),
                     commit_ts: if scan.need_commit_ts { commit_ts.0 } else { 0 },
                     strata_expires_at_ms,
+                    strata_is_lock,
                     error: None,
                 },
             )
@@ -112,6 +116,7 @@ fn scan_span(
         // Return the lock even if its transaction is known to be committed. The client then rereads
         // the key with a get, which returns the lock's value.
         match lock.visibility(&key, read) {
+            _ if is_hidden(&key, lock.mark, &scan.whole_start) => Ok(Continue(())),
             Visibility::Ignored => Ok(Continue(())),
             Visibility::Committed | Visibility::Blocks => add(&mut pairs, locked_pair(key, lock)),
         }

@@ -22,8 +22,13 @@ use crate::service::{Target, TxnService};
 
 /// How often the timers are checked. The keys of a region that expire in between share one commit.
 const TICK: Duration = Duration::from_millis(200);
-/// While timers wait, the cluster's time is read this often, so that a corrected clock is noticed.
+/// While timers wait, the cluster's time is read this often, so that outages and corrected clocks are
+/// noticed.
 const CLOCK_AGE_MAX: Duration = Duration::from_secs(5);
+/// A short outage matters only to a lock that is about to expire. The time is therefore read more often
+/// while a timer is near.
+const NEAR_CLOCK_AGE_MAX: Duration = Duration::from_secs(1);
+const NEAR_MS: u64 = 15_000;
 /// Maximum number of regions in which keys are being deleted at once.
 const CONCURRENT_REGIONS: usize = 32;
 /// Maximum size of the keys that one commit deletes.
@@ -61,14 +66,25 @@ impl TxnService {
     }
 
     fn due_jobs(&self, tenures: &mut Tenures) -> Vec<(u64, Api)> {
-        for region_id in tenures.update(self.host.cluster().led_regions()) {
+        let changed = tenures.update(self.host.cluster().led_regions());
+        if !changed.is_empty() {
+            self.uptime.lock().retain_regions(|id| tenures.leads(id));
+        }
+        for region_id in changed {
             if !planted!(ExpiryForgottenAtElection) {
                 self.timers.reset(region_id);
             }
         }
-        let (clock_ms, age) = self.synced.clock(self.host.now());
-        let (mut jobs, waits) = self.timers.due(clock_ms, |id| tenures.leads(id));
-        if waits && age >= CLOCK_AGE_MAX {
+        let now = self.host.now();
+        let (clock_ms, age) = self.synced.clock(now);
+        let (mut jobs, next_ms) = self.timers.due(clock_ms, |id| tenures.leads(id));
+        let age_max = match next_ms {
+            Some(next_ms) if next_ms <= clock_ms + NEAR_MS => NEAR_CLOCK_AGE_MAX,
+            _ => CLOCK_AGE_MAX,
+        };
+        if age < age_max {
+            self.uptime.lock().on_tick(now);
+        } else if next_ms.is_some() {
             jobs.push(CLOCK);
         }
         jobs
@@ -102,6 +118,8 @@ impl TxnService {
     ) -> Result<(Vec<Piece>, Vec<Piece>, bool)> {
         // A replaced leader can only miss puts that its successor finds, so no round is needed.
         let snapshot = self.unconfirmed_snapshot(target).await?;
+        let store = &snapshot.store;
+        (self.uptime.lock()).on_leading(&store.region, store.term, self.host.now());
         let bytes_max = KEY_BYTES_MAX.min(self.options.max_entry_bytes / 16);
         let found = self.compute(
             &snapshot,

@@ -76,20 +76,18 @@ impl Timers {
     }
 
     /// Forgets the regions that this store no longer leads. Returns the indexes that are due, and
-    /// whether any timer waits for a later time.
+    /// the earliest time for which a timer waits.
     pub(super) fn due(
         &self,
         clock_ms: u64,
         is_led: impl Fn(u64) -> bool,
-    ) -> (Vec<(u64, Api)>, bool) {
+    ) -> (Vec<(u64, Api)>, Option<u64>) {
         let mut all = self.0.lock();
         all.retain(|(region_id, _), _| is_led(*region_id));
         let due = all.iter().filter(|(_, ranges)| ranges.earliest <= clock_ms);
         let due = Vec::from_iter(due.map(|(index, _)| *index));
-        let waits = all
-            .values()
-            .any(|ranges| (1..NEVER).contains(&ranges.earliest));
-        (due, waits)
+        let times = all.values().map(|ranges| ranges.earliest);
+        (due, times.filter(|time| (1..NEVER).contains(time)).min())
     }
 
     /// Takes due ranges for a survey, whose snapshot must be taken afterwards. The caller must return
@@ -184,7 +182,7 @@ mod tests {
     fn index_without_expiring_puts_is_forgotten() {
         let timers = Timers::default();
         timers.note(INDEX, pieces([("a", 10)]));
-        assert_eq!(timers.due(0, |_| true), (vec![], true));
+        assert_eq!(timers.due(0, |_| true), (vec![], Some(10)));
         take(&timers, 10);
         timers.settle(INDEX, &pieces([("", NEVER)]), 10);
         assert!(timers.0.lock().is_empty());

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use prost::Message;
-use strata_proto::kvrpcpb::{LockInfo, Op};
+use strata_proto::kvrpcpb::{LockInfo, Op, StrataMark};
 use strata_proto::stratapb::LockRecord;
 
 use crate::timestamp::Timestamp;
@@ -39,6 +39,8 @@ pub(crate) struct Lock {
     pub pointer_ts: Timestamp,
     /// When a put's value expires, in milliseconds since 1970, or 0 if it never does.
     pub expires_at_ms: u64,
+    /// See [`Write::mark`](super::Write::mark).
+    pub mark: StrataMark,
 }
 
 /// A read's timestamp, and what its client knows about other transactions.
@@ -74,6 +76,7 @@ impl Lock {
     pub(crate) fn decode(stored: Bytes) -> Option<Lock> {
         let record = LockRecord::decode(stored).ok()?;
         let kind = Op::try_from(record.kind).ok()?;
+        let mark = StrataMark::try_from(record.mark).ok()?;
         let is_valid = matches!(kind, Op::Put | Op::Del | Op::Lock | Op::PessimisticLock)
             && (kind == Op::Put || record.expires_at_ms == 0)
             && record.start_ts != 0
@@ -92,6 +95,7 @@ impl Lock {
             last_change_ts: record.last_change_ts.map(Timestamp),
             pointer_ts: Timestamp(record.pointer_ts),
             expires_at_ms: record.expires_at_ms,
+            mark,
         })
     }
 
@@ -110,6 +114,7 @@ impl Lock {
             last_change_ts: self.last_change_ts.map(|ts| ts.0),
             pointer_ts: self.pointer_ts.0,
             expires_at_ms: self.expires_at_ms,
+            mark: self.mark.into(),
         };
         record.encode_to_vec()
     }
@@ -201,6 +206,7 @@ mod tests {
             last_change_ts: Some(Timestamp::ZERO),
             pointer_ts: Timestamp(17),
             expires_at_ms: 18,
+            mark: StrataMark::Renewal,
         }
     }
 

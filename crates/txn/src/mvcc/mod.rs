@@ -26,11 +26,19 @@ pub(crate) use write::{Write, WriteKind};
 pub use write::{leaves_value, long_value_ts};
 
 use strata_keys::{Mode, Space};
+use strata_proto::kvrpcpb::StrataMark;
 use strata_proto::stratapb::ChangedFamily;
 
 /// Maximum size of a value that is stored inline in its lock and write records. An inline value
 /// saves a lookup in the `default` column family.
 pub(crate) const SHORT_VALUE_BYTES_MAX: usize = 255;
+
+/// Returns whether a scan or feed omits a key, given where its whole range starts. Waiters read the queue
+/// of an application's lock, which nobody else is to see. Its keys differ only in their last two bytes.
+pub(crate) fn is_hidden(key: &[u8], mark: StrataMark, range_start: &[u8]) -> bool {
+    let is_in_queue = |(queue, _): (&[u8], _)| range_start.starts_with(queue);
+    mark == StrataMark::Waiter && !key.split_last_chunk::<2>().is_some_and(is_in_queue)
+}
 
 /// The API version of a request. Each version has its own column families, so that a range request
 /// in one version never reaches the keys of the other.

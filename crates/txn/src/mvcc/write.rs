@@ -5,7 +5,7 @@
 //! | bytes | content |
 //! |---|---|
 //! | 1 | the kind: `P`, `D`, `L` or `R` |
-//! | 1 | flags: 1 an overlapped rollback, 2 a short value follows, 4 the last change follows, 8 an expiry time follows |
+//! | 1 | flags: 1 an overlapped rollback, 2 a short value follows, 4 the last change follows, 8 an expiry time follows; 16 times the [`StrataMark`] |
 //! | 8 | the start timestamp, big-endian |
 //! | 0 or 8 | the expiry time of a put or deletion, big-endian |
 //! | rest | the short value of a put, or the last change of a lock or rollback in 8 bytes |
@@ -14,7 +14,7 @@ use std::num::NonZero;
 
 use bytes::Bytes;
 use strata_planted_faults::planted;
-use strata_proto::kvrpcpb::Op;
+use strata_proto::kvrpcpb::{Op, StrataMark};
 
 use super::Lock;
 use crate::timestamp::Timestamp;
@@ -23,6 +23,7 @@ const OVERLAPPED_ROLLBACK: u8 = 1;
 const SHORT_VALUE: u8 = 2;
 const LAST_CHANGE: u8 = 4;
 const EXPIRY: u8 = 8;
+const MARK_UNIT: u8 = 16;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
@@ -70,6 +71,8 @@ pub(crate) struct Write {
     /// When a put's value expires, in milliseconds since 1970, or 0 if it never does. The deletion
     /// that expiry causes has the same time.
     pub expires_at_ms: u64,
+    /// Whether a put or deletion belongs to an application's lock. Each marked put expires.
+    pub mark: StrataMark,
 }
 
 impl Write {
@@ -81,6 +84,7 @@ impl Write {
             has_overlapped_rollback: false,
             last_change_ts: None,
             expires_at_ms: 0,
+            mark: StrataMark::Data,
         }
     }
 
@@ -98,13 +102,15 @@ impl Write {
             has_overlapped_rollback,
             last_change_ts: lock.last_change_ts.filter(|_| kind == WriteKind::Lock),
             expires_at_ms: lock.expires_at_ms,
+            mark: lock.mark,
         }
     }
 
     /// Decodes a record. Returns `None` if it is corrupt.
     pub(crate) fn decode(stored: &[u8]) -> Option<Write> {
         let (&[kind, flags], rest) = stored.split_first_chunk()?;
-        let (start_ts, rest) = rest.split_first_chunk()?;
+        let mark = StrataMark::try_from(i32::from(flags / MARK_UNIT)).ok()?;
+        let (flags, (start_ts, rest)) = (flags % MARK_UNIT, rest.split_first_chunk()?);
         let kinds = [
             WriteKind::Put,
             WriteKind::Delete,
@@ -136,6 +142,7 @@ impl Write {
             has_overlapped_rollback: flags & OVERLAPPED_ROLLBACK != 0,
             last_change_ts,
             expires_at_ms,
+            mark,
         })
     }
 
@@ -150,8 +157,8 @@ impl Write {
             0 => (0, &[]),
             time => (EXPIRY, &time.to_be_bytes()),
         };
-        let flags =
-            flag | expiry_flag | (u8::from(self.has_overlapped_rollback) * OVERLAPPED_ROLLBACK);
+        let overlap_flag = u8::from(self.has_overlapped_rollback) * OVERLAPPED_ROLLBACK;
+        let flags = flag | expiry_flag | overlap_flag | (self.mark as u8 * MARK_UNIT);
         [
             &[self.kind as u8, flags][..],
             &self.start_ts.0.to_be_bytes(),
@@ -178,9 +185,24 @@ impl Write {
         self.kind == WriteKind::Put && self.expires_at_ms != 0
     }
 
+    /// Returns whether this is a put of an application's lock.
+    pub(crate) fn is_lease(&self) -> bool {
+        self.kind == WriteKind::Put && self.mark.is_lock()
+    }
+
+    /// Returns the expiry time that reads obey. An application's lock has none: an outage postpones its
+    /// end, so only its deletion tells when that was.
+    pub(crate) fn visible_expiry_ms(&self) -> u64 {
+        if self.is_lease() {
+            0
+        } else {
+            self.expires_at_ms
+        }
+    }
+
     /// Returns whether this is a put whose value has expired by `clock_ms`.
     pub(crate) fn has_expired(&self, clock_ms: u64) -> bool {
-        self.is_expiring() && self.expires_at_ms <= clock_ms
+        self.kind == WriteKind::Put && (1..=clock_ms).contains(&self.visible_expiry_ms())
     }
 
     /// Returns whether this is a put whose value still exists at `clock_ms`.
@@ -248,8 +270,12 @@ mod tests {
             expires_at_ms: 9,
             ..write
         });
+        let marked = expiring.clone().map(|write| Write {
+            mark: StrataMark::Waiter,
+            ..write
+        });
         let all = kinds.into_iter().chain(overlapped);
-        all.chain(expiring).collect()
+        all.chain(expiring).chain(marked).collect()
     }
 
     #[test]

@@ -1,16 +1,39 @@
 //! Admits puts that expire, and commits the deletion of their keys.
 
-use strata_proto::kvrpcpb::{LockInfo, Op, PrewriteRequest};
+use std::time::Duration;
+
+use strata_proto::kvrpcpb::{LockInfo, Mutation, Op, PrewriteRequest, StrataMark};
 use strata_proto::refusal::NEEDS_LEVEL;
 use strata_raftstore::EXPIRY_LEVEL;
 use strata_storage::keys::mvcc_key;
 
 use super::steps::class_of;
-use super::{Target, TxnService};
+use super::{Target, TxnService, groups};
 use crate::command::expire::{Piece, Put, check};
 use crate::error::{Error, Result};
 
+/// Maximum size of a marked value. Quotas admit some of those, so they must not be able to carry data.
+const MARKED_BYTES_MAX: usize = 1024;
+/// How long one batch of deletions may spend on resolving the transactions of dead holders.
+const RESOLVE_TIME: Duration = Duration::from_millis(500);
+
 impl TxnService {
+    /// Validates the marks of applications' locks, and drops them until every store can read such
+    /// records. A lock without a mark stays usable, because its value has its expiry time too.
+    pub(super) fn admit_marks(&self, mutations: &mut [Mutation]) -> Result<()> {
+        for marked in mutations.iter_mut().filter(|one| one.strata_mark != 0) {
+            if marked.strata_expires_at_ms == 0 || marked.value.len() > MARKED_BYTES_MAX {
+                return Err(Error::abort(format!(
+                    "a marked value needs an expiry time, and at most {MARKED_BYTES_MAX} bytes"
+                )));
+            }
+            if self.host.cluster().levels().1 < EXPIRY_LEVEL {
+                marked.set_strata_mark(StrataMark::Data);
+            }
+        }
+        Ok(())
+    }
+
     /// Refuses a put that expires until every store can read its records.
     pub(super) fn check_expiry_level(&self, request: &PrewriteRequest) -> Result<()> {
         let mut ops = request.mutations.iter().map(|mutation| mutation.op());
@@ -43,14 +66,20 @@ impl TxnService {
         keys.dedup();
         let bytes = keys.iter().map(|key| key.len()).sum();
         let latched = self.latch_keys(target, &keys, bytes).await?;
+        let downtime = {
+            let (mut uptime, store) = (self.uptime.lock(), &latched.snapshot.store);
+            uptime.on_leading(&store.region, store.term, self.host.now());
+            uptime.downtime(&store.region)
+        };
         let checked = self.compute(
             &latched.snapshot,
             class_of(puts.len()),
             target.deadline(),
-            move |reader| check(reader, &puts, now),
+            move |reader| check(reader, &puts, now, &downtime),
         );
         let mut expired = checked.await?;
         let (kept, count) = (std::mem::take(&mut expired.kept), expired.keys.len());
+        let mut blockers = std::mem::take(&mut expired.blockers);
         let entered = expired.keys.first().map(|(first, _)| {
             let lock = LockInfo {
                 primary_lock: first.clone(),
@@ -67,6 +96,12 @@ impl TxnService {
         self.replicate_latched(target, latched, batch, entered)
             .await?;
         self.metrics.expired_keys.add(count as u64);
+        let mut brief = target.clone();
+        brief.header.deadline = target.deadline().min(self.host.now() + RESOLVE_TIME);
+        for group in groups(&mut blockers) {
+            // The keys stay due, so a failure is repeated.
+            let _ = self.settle(group, now, &|| brief.clone()).await;
+        }
         let pieces = kept.into_iter();
         Ok(pieces
             .map(|((key, ts), time)| (mvcc_key(&key, Some(ts.0)), time))

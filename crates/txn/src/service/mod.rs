@@ -54,6 +54,7 @@ use crate::gc::{GcOptions, LiveTransactions, LockedRegions, Timers};
 use crate::host::{Host, Request, Response};
 use crate::metrics::TxnMetrics;
 use crate::timestamp::SafePoints;
+use crate::uptime::Uptime;
 use client_gc::GcWaits;
 use leftovers::Checks;
 use sync::Synced;
@@ -80,6 +81,7 @@ pub struct TxnService {
     pub(crate) live: LiveTransactions,
     pub(crate) locked_regions: LockedRegions,
     pub(crate) timers: Timers,
+    pub(crate) uptime: Mutex<Uptime>,
     /// What the last sweep has found.
     pub(crate) old_locks: Mutex<Vec<OldLock>>,
     has_refused_v1: AtomicBool,
@@ -105,6 +107,7 @@ impl TxnService {
             live: LiveTransactions::default(),
             locked_regions: LockedRegions::default(),
             timers: Timers::default(),
+            uptime: Mutex::default(),
             old_locks: Mutex::default(),
             has_refused_v1: AtomicBool::default(),
             latches: Latches::default(),

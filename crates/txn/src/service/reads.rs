@@ -187,6 +187,7 @@ impl TxnService {
             value,
             commit_ts,
             strata_expires_at_ms,
+            strata_is_lock,
             ..
         } = pairs.pop().unwrap_or_default();
         Ok(GetResponse {
@@ -196,6 +197,7 @@ impl TxnService {
             not_found,
             commit_ts,
             strata_expires_at_ms,
+            strata_is_lock,
         })
     }
 
@@ -266,6 +268,7 @@ impl TxnService {
             limit: request.limit as usize,
             key_only: request.key_only,
             need_commit_ts: request.strata_need_commit_ts,
+            whole_start: request.strata_whole_range.unwrap_or_default().start_key,
             within: target.readable(),
         };
         let bytes_max = self.response_bytes_max(request.strata_max_response_bytes);

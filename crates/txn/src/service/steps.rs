@@ -282,12 +282,9 @@ impl TxnService {
         if batch.changes.is_empty() {
             return Ok(());
         }
-        let (term, region_id, epoch) = (
-            snapshot.store.term,
-            snapshot.store.region.id,
-            snapshot.store.region.region_epoch,
-        );
-        drop(snapshot);
+        let RegionSnapshot { view, region, term } = snapshot.store;
+        let (region_id, epoch) = (region.id, region.region_epoch);
+        drop(view);
         self.await_transactional_keys(target).await?;
         let Batch {
             api,
@@ -339,11 +336,12 @@ impl TxnService {
             region_id,
             leader: None,
         };
-        match within(&*self.host, target.deadline(), outcome)
-            .await
-            .and_then(Result::ok)
-            .ok_or(undetermined)??
-        {
+        let result = within(&*self.host, target.deadline(), outcome).await;
+        let result = result.and_then(Result::ok).ok_or(undetermined)?;
+        if let Err(StoreError::DiskFull { .. }) = result {
+            self.uptime.lock().on_unwritable(region, self.host.now());
+        }
+        match result? {
             RegionResponse::Written(outcomes) if outcomes == [CommandOutcome::Done] => Ok(()),
             other => Err(Error::abort(format!(
                 "the changes were rejected when they were applied: {other:?}"

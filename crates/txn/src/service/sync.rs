@@ -293,7 +293,9 @@ impl TxnService {
         self.in_flight
             .raise_to_allocated(Timestamp(response.timestamp));
         self.synced.learn(&response);
-        self.synced.state.lock().newest_at = Some(self.host.now());
+        let (clock_ms, now) = (Timestamp(response.timestamp).physical_ms(), self.host.now());
+        self.synced.state.lock().newest_at = Some(now);
+        self.uptime.lock().on_answer(clock_ms, now);
         *succeeded = number;
         Ok(())
     }

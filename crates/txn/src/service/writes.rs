@@ -22,11 +22,12 @@ impl TxnService {
     pub(super) async fn prewrite(
         &self,
         target: &Target,
-        request: PrewriteRequest,
+        mut request: PrewriteRequest,
     ) -> Result<PrewriteResponse> {
         if request.mutations.is_empty() {
             return Ok(PrewriteResponse::default());
         }
+        self.admit_marks(&mut request.mutations)?;
         let keys = self.check_prewrite(target, &request)?;
         let read_ts = Timestamp(request.start_version.max(request.for_update_ts));
         self.check_not_future(target, read_ts.max(Timestamp(request.min_commit_ts)))
@@ -49,11 +50,12 @@ impl TxnService {
                 return Err(Error::unavailable("an expired key is not deleted yet"));
             }
         }
-        // Only new locks count, because a repeated request may have committed already.
-        let puts = staged
-            .keys
-            .iter()
-            .filter(|one| one.lock.kind == Op::Put && !request.strata_restores);
+        // Only new locks count, because a repeated request may have committed already. A quota neither
+        // ends an application's lock, nor disorders its queue.
+        let puts = staged.keys.iter().filter(|one| {
+            let is_exempt = matches!(one.lock.mark, StrataMark::Renewal | StrataMark::Waiter);
+            one.lock.kind == Op::Put && !is_exempt && !request.strata_restores
+        });
         let keys = puts.map(|put| &put.key);
         if let Err(reason) =
             check_quotas(&self.host.cluster().policy(), target.api == Api::V2, keys)

@@ -11,6 +11,7 @@ mod scan;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use strata_proto::kvrpcpb::StrataMark;
 
 use super::feed::FeedChange;
 use super::past::HistoryLimit;
@@ -145,7 +146,8 @@ impl TxnClient {
     }
 
     /// Lists the commits up to the time `at` that have changed keys with `prefix`, newest first. A
-    /// page has up to `limit` commits, but at least one. This needs only a read grant.
+    /// page has up to `limit` commits, but at least one. It omits the renewals of locks. This needs only a
+    /// read grant.
     ///
     /// Each call scans all versions of these keys, but its memory does not depend on their number.
     ///
@@ -178,7 +180,11 @@ impl TxnClient {
         let (mut newest, mut deletions) = (BTreeMap::new(), BTreeMap::new());
         let until_ts = past.timestamp().version();
         while let Some(changes) = scan.next_page().await? {
-            for change in changes.iter().filter(|one| one.commit_ts <= until_ts) {
+            let is_listed = |one: &&FeedChange| {
+                let is_renewal = one.mark() == StrataMark::Renewal && one.value.is_some();
+                one.commit_ts <= until_ts && !is_renewal
+            };
+            for change in changes.iter().filter(is_listed) {
                 let commit = newest.entry(change.commit_ts);
                 commit
                     .or_insert_with(|| self.empty_commit(change))

@@ -12,7 +12,7 @@ use strata_proto::refusal::NEEDS_LEVEL;
 use super::preceding;
 use super::scan::VersionScan;
 use crate::txn::feed::FeedChange;
-use crate::txn::lease::Lease;
+use crate::txn::lease::is_lock;
 use crate::txn::retries::Locking;
 use crate::txn::{Item, PastRead, Time, Transaction, TxnClient, TxnError, TxnResult};
 use crate::{Scan, Timestamp};
@@ -166,7 +166,8 @@ async fn try_revert(mut txn: Transaction, range: &Scan, revert: Revert) -> TxnRe
         if old.as_ref().map(state) == current.as_ref().map(state) {
             continue;
         }
-        if old.iter().chain(&current).any(is_lock) {
+        // Writing a lock would revive an old token, and deleting one would evict its holder.
+        if old.iter().chain(&current).any(|item| is_lock(item, now)) {
             done.locks.push(key);
             continue;
         }
@@ -239,7 +240,7 @@ async fn try_bring_back(
     for (index, expiry) in deleted {
         let old = &page[index];
         let expires_at_ms = expiry.unwrap_or(old.expires_at_ms);
-        if is_unexpired(expires_at_ms, now) && !is_lock(old) {
+        if is_unexpired(expires_at_ms, now) && !is_lock(old, now) {
             txn.put_until(&old.key, old.value.clone(), expires_at_ms)
                 .await?;
             written.push(Bytes::copy_from_slice(&old.key));
@@ -253,9 +254,4 @@ async fn try_bring_back(
 
 fn is_unexpired(expires_at_ms: u64, now: Timestamp) -> bool {
     !(1..=now.physical as u64).contains(&expires_at_ms)
-}
-
-/// Writing a lock would revive an old token, and deleting one would evict its holder.
-fn is_lock(item: &Item) -> bool {
-    Lease::decode(&item.value).is_some()
 }

@@ -32,6 +32,7 @@ async fn items_keep_their_order_and_limit_and_need_a_commit_timestamp() {
         value: "1".into(),
         committed: Timestamp::from_version(5),
         expires_at_ms: 0,
+        is_lock: false,
     });
     assert_eq!(
         snapshot.items(&keys, 4).await,

@@ -15,6 +15,7 @@ use crate::signals::until_stopped;
 use crate::{output, progress};
 use bytes::Bytes;
 use serde_json::json;
+use std::collections::BTreeSet;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -94,14 +95,11 @@ async fn write_rows(
         };
         let permanent =
             |pairs: Vec<_>| Vec::from_iter(pairs.into_iter().map(|(key, value)| (key, value, 0)));
+        let mut locks = BTreeSet::new();
         let page = match &snapshot {
-            Some(snapshot) if args.without_ttl => {
-                permanent(connection.explain(snapshot.scan(scan).await).await?)
-            }
             Some(snapshot) => {
-                connection
-                    .explain(scan_with_ttls(snapshot, scan).await)
-                    .await?
+                let rows = scan_items(snapshot, scan, args.without_ttl, &mut locks);
+                connection.explain(rows.await).await?
             }
             None if args.without_ttl => permanent(connection.raw.scan(scan).await?),
             None => connection.raw.scan_with_ttls(scan).await?,
@@ -112,7 +110,7 @@ async fn write_rows(
             next = [last, &b"\0"[..]].concat().into();
         }
         let mut lines = String::new();
-        for (key, value, ttl_seconds) in page {
+        for (key, value, ttl_seconds) in page.into_iter().filter(|row| !locks.contains(&row.0)) {
             let mut row = Row {
                 key,
                 value,
@@ -160,11 +158,19 @@ async fn write_rows(
     Ok(())
 }
 
-async fn scan_with_ttls(snapshot: &Snapshot, scan: Scan) -> TxnResult<Vec<(Bytes, Bytes, u64)>> {
+/// Returns transactional rows, and adds the keys of those that are locks to `locks`. An export omits
+/// them, because an import would give a lock back to an earlier holder.
+async fn scan_items(
+    snapshot: &Snapshot,
+    scan: Scan,
+    without_ttl: bool,
+    locks: &mut BTreeSet<Bytes>,
+) -> TxnResult<Vec<(Bytes, Bytes, u64)>> {
     let (mut pages, mut rows) = (snapshot.pages(scan)?, Vec::new());
     while let Some(items) = pages.next_items().await? {
         for item in items {
-            let ttl = snapshot.ttl(&item);
+            let ttl = if without_ttl { 0 } else { snapshot.ttl(&item) };
+            locks.extend(item.is_lock.then(|| item.key.clone()));
             rows.push((item.key, item.value, ttl));
         }
     }

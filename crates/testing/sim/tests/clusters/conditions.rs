@@ -42,6 +42,7 @@ fn checks_and_locks_hold_under_all_faults() {
         "acquisitions with a wait",
         "abandoned acquisitions",
         "deleted expired locks",
+        "marked holds",
     ] {
         assert!(reached.contains_key(name), "no {name}: {reached:?}");
     }

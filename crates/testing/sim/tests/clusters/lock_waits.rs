@@ -1,17 +1,16 @@
-//! Waiting for an application's lock, lists of locks, and the deletion of expired ones. `conditions`
+//! Waiting for an application's lock, and what lists and other reads show of locks. `conditions`
 //! checks their safety under all faults.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::time::Duration;
 
+use futures::TryStreamExt;
 use futures::future::{join, join_all, select};
 use parking_lot::Mutex;
 use strata_client::internal::backend::Backend;
-use strata_client::internal::{
-    LockWaiter, delete_expired_lock, expired_lock, list_locks, watch_lock,
-};
-use strata_client::txn::{LockError, LockOptions};
+use strata_client::internal::{LockWaiter, list_locks, watch_lock};
+use strata_client::txn::{LockError, LockOptions, Time, WatchEvent, WatchOptions};
 use strata_client::{Scan, TxnClient};
 use strata_mutator::by_tier;
 use strata_sim::{Cluster, FaultKind, Faults};
@@ -22,6 +21,7 @@ use crate::common::{SECOND, seeds_or};
 const MS: Duration = Duration::from_millis(1);
 const HOUR: Duration = Duration::from_secs(3600);
 const KEY: &[u8] = OWN.as_bytes();
+const QUEUE: &str = "\0waiter/";
 /// The longest time for which a released lock may stay free. A waiter that had missed the release
 /// would sleep for up to five seconds, far beyond this.
 const PROMPT: Duration = Duration::from_millis(300);
@@ -122,10 +122,16 @@ impl Scene {
         join_all(owners.map(|owner| self.hold(owner, gap * owner as u32, length(owner)))).await;
     }
 
+    /// Counts the keys that a scan shows, and the places in the lock's queue.
     async fn keys(&self) -> usize {
+        self.count("").await + self.count(QUEUE).await
+    }
+
+    async fn count(&self, suffix: &str) -> usize {
         let client = &self.clients[0];
         let snapshot = client.snapshot(client.timestamp().await.unwrap());
-        snapshot.scan(Scan::prefix(KEY)).await.unwrap().len()
+        let prefix = Scan::prefix(format!("{OWN}{suffix}"));
+        snapshot.scan(prefix).await.unwrap().len()
     }
 }
 
@@ -225,7 +231,8 @@ fn waiter_wakes_when_the_lock_expires_but_not_while_it_is_renewed() {
         let (renewed, later) = join(renew, scene.acquire(1, HOUR)).await;
         assert!(later.unwrap() > token);
         let waited = scene.clock.now() - renewed;
-        assert!(waited.abs_diff(ttl + 2 * SECOND) < PROMPT, "{waited:?}");
+        // The leader looks for expired keys five times a second.
+        assert!(waited.abs_diff(ttl + 2 * SECOND + 100 * MS) < PROMPT, "{waited:?}");
     });
 }
 
@@ -401,7 +408,7 @@ fn more_waiters_than_places_all_get_the_lock() {
 }
 
 #[test]
-fn list_names_live_holders_and_offers_only_proven_locks_for_deletion() {
+fn dead_holders_keys_are_deleted_but_not_their_copies() {
     run(&mut cluster(0), 1, |scene| async move {
         let client = &scene.clients[0];
         let key = |name: &str| format!("{OWN}{name}").into_bytes();
@@ -415,9 +422,11 @@ fn list_names_live_holders_and_offers_only_proven_locks_for_deletion() {
         );
         let (dead, live) = (key("dead"), key("live"));
         let token = client.acquire_lock_with(&dead, "a", ttl, &valued).await;
-        let token = token.unwrap();
-        let live_token = client.acquire_lock(&live, "b", HOUR).await.unwrap();
+        client.acquire_lock(&live, "b", HOUR).await.unwrap();
         client.acquire_lock(&key("plain"), "c", ttl).await.unwrap();
+        let early = list().await;
+        assert_eq!(early.holders[0].1.value.as_deref(), Some("v"));
+        assert_eq!((early.holders.len(), early.expires_in), (3, None));
         let mut txn = client.begin().await.unwrap();
         for name in ["dead", "plain"] {
             let record = txn.get(&key(name)).await.unwrap().unwrap();
@@ -426,70 +435,67 @@ fn list_names_live_holders_and_offers_only_proven_locks_for_deletion() {
         txn.put(&key("other"), "data").await.unwrap();
         txn.commit().await.unwrap();
 
-        let early = list().await;
-        assert_eq!(early.holders[0].1.value.as_deref(), Some("v"));
-        assert!(early.abandoned.is_empty() && early.expires_in.unwrap() <= 5 * SECOND);
-        let again = delete_expired_lock(client, &live, live_token).await;
-        assert!(again.unwrap().unwrap() > HOUR / 2);
-
-        scene.clock.sleep(11 * SECOND).await;
+        scene.clock.sleep(6 * SECOND).await;
         let late = list().await;
         assert_eq!(Vec::from_iter(late.holders.iter().map(|it| &it.0)), [&live]);
-        assert_eq!(late.abandoned, [(dead.clone().into(), token)]);
-        for (key, token) in [(&dead, token - 1), (&key("other"), token)] {
-            assert_eq!(delete_expired_lock(client, key, token).await, Ok(None));
-        }
-        assert_eq!(scene.keys().await, 6);
-        assert_eq!(delete_expired_lock(client, &dead, token).await, Ok(None));
-        assert_eq!(scene.keys().await, 5);
-        assert!(client.acquire_lock(&dead, "d", ttl).await.unwrap() > token);
+        assert_eq!(scene.keys().await, 4);
+        assert!(client.acquire_lock(&dead, "d", ttl).await.unwrap() > token.unwrap());
     });
 }
 
 #[test]
-fn waiter_is_not_reported_as_a_holder() {
-    run(&mut cluster(0), 2, |scene| async move {
-        leave_dead_waiters(&scene, &[1]).await;
+fn waiters_and_renewals_stay_out_of_sight() {
+    run(&mut cluster(0), 3, |scene| async move {
         let client = &scene.clients[0];
+        let mut options = WatchOptions::default();
+        options.since = Some(client.timestamp().await.unwrap());
+        let token = leave_dead_waiters(&scene, &[1]).await;
+        assert!(scene.acquire(2, SECOND).await.is_err());
+        assert_eq!((scene.count("").await, scene.count(QUEUE).await), (1, 1));
         let snapshot = client.snapshot(client.timestamp().await.unwrap());
-        let mut holders = Vec::new();
-        for (key, _) in snapshot.scan(Scan::prefix(KEY)).await.unwrap() {
-            holders.push(client.lock_holder(&key).await.unwrap().map(|it| it.owner));
+        let places = snapshot.scan(Scan::prefix(format!("{OWN}{QUEUE}"))).await;
+        assert_eq!(client.lock_holder(&places.unwrap()[0].0).await, Ok(None));
+        for value in [None, Some("new"), Some("new"), None] {
+            client.renew_lock_with(KEY, token, HOUR, value).await.unwrap();
         }
-        assert_eq!(holders, [Some("0".to_owned()), None]);
-    });
-}
-
-#[test]
-fn lock_that_a_restore_has_written_is_not_deleted() {
-    run(&mut cluster(0), 1, |scene| async move {
-        let client = &scene.clients[0];
-        let valued = LockOptions::default().with_value("v".to_owned());
-        let token = client.acquire_lock_with(KEY, "a", HOUR, &valued).await;
-        let mut txn = client.begin().await.unwrap();
-        let record = expired_lock(&txn.get(KEY).await.unwrap().unwrap());
-        txn.put(KEY, record.unwrap()).await.unwrap();
-        txn.commit().await.unwrap();
-        let snapshot = client.snapshot(client.timestamp().await.unwrap());
-        assert_eq!(list_locks(&snapshot, KEY).await.unwrap().abandoned, []);
-        assert_eq!(
-            delete_expired_lock(client, KEY, token.unwrap()).await,
-            Ok(None)
-        );
+        scene.clock.sleep(61 * SECOND).await;
         assert_eq!(scene.keys().await, 1);
+        client.release_lock(KEY, token).await.unwrap();
+
+        let history = client.commits(KEY, Time::Ago(Duration::ZERO), 100).await;
+        let commits = history.unwrap().items.into_iter();
+        let changes = Vec::from_iter(commits.map(|commit| (commit.puts, commit.deletions)));
+        assert_eq!(changes, [(0, 1), (1, 0), (1, 0)]);
+        let mut events = client.watch(KEY, options).await.unwrap();
+        let mut puts = 0;
+        loop {
+            match events.try_next().await.unwrap().unwrap() {
+                WatchEvent::Put { key, .. } if key == KEY => puts += 1,
+                WatchEvent::Delete { key, .. } if key == KEY => break,
+                event => assert!(matches!(event, WatchEvent::Resolved(_)), "{event:?}"),
+            }
+        }
+        assert_eq!(puts, 5);
     });
 }
 
 #[test]
-fn restored_lock_whose_token_is_ahead_of_the_clock_is_not_deleted() {
+fn key_of_a_token_that_is_ahead_of_the_clock_outlasts_its_lock() {
     run(&mut cluster(0), 1, |scene| async move {
         let client = &scene.clients[0];
         let mut txn = client.begin().await.unwrap();
-        let ahead = txn.start_timestamp().version() + (3_600_000 << 18);
-        let record = format!(r#"{{"owner":"a","token":"{ahead}","expires_ms":1}}"#);
+        let ahead = txn.start_timestamp().version() + (30_000 << 18);
+        let record = format!(r#"{{"owner":"a","token":"{ahead}","expires_ms":0}}"#);
         txn.put(KEY, record).await.unwrap();
         txn.commit().await.unwrap();
-        assert_eq!(delete_expired_lock(client, KEY, ahead).await, Ok(None));
-        assert_eq!(scene.acquire(0, SECOND).await, Ok(ahead + 1));
+        let acquire = |owner| client.acquire_lock(KEY, owner, 3 * SECOND);
+        assert_eq!(acquire("b").await, Ok(ahead + 1));
+        scene.clock.sleep(6 * SECOND).await;
+        assert_eq!(acquire("c").await, Ok(ahead + 2));
+        client.release_lock(KEY, ahead + 2).await.unwrap();
+        assert_eq!(scene.keys().await, 1);
+        scene.clock.sleep(25 * SECOND).await;
+        assert_eq!(scene.keys().await, 0);
+        assert!(acquire("d").await.unwrap() > ahead + 2);
     });
 }

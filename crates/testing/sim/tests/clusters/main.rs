@@ -25,6 +25,7 @@ mod idle_watches;
 mod isolation;
 mod leader_placement;
 mod liveness;
+mod lock_outages;
 mod lock_waits;
 mod membership;
 mod merge_policy;

@@ -27,7 +27,8 @@
 //! dump [--raw]                      all column families with data
 //! ```
 //! A mutation is `KEY=VALUE`, `del:KEY`, `lock:KEY`, `insert:KEY=VALUE`, `absent:KEY`,
-//! `rollback:KEY`, or `untilMILLISECONDS:KEY=VALUE` for a put that expires.
+//! `rollback:KEY`, or `untilMILLISECONDS:KEY=VALUE` for a put that expires. The latter may follow
+//! `hold:`, `renew:` or `wait:`, for the marks of an application's lock.
 //! By default, a request's first key is its primary key, and also selects its
 //! region. A timestamp is a number, `max`, or `MILLISECONDSms+LOGICAL`. In keys and values, `''` is
 //! the empty string, `v*300` is the byte `v` repeated 300 times, and a leading `~` stands for the
@@ -83,7 +84,15 @@ pub fn mutation(text: &str) -> Mutation {
             ..mutation(put)
         };
     }
+    let marked = |mark: StrataMark, put| Mutation {
+        op: Op::Put.into(),
+        strata_mark: mark.into(),
+        ..mutation(put)
+    };
     let (op, rest) = match text.split_once(':') {
+        Some(("hold", put)) => return marked(StrataMark::Lock, put),
+        Some(("renew", put)) => return marked(StrataMark::Renewal, put),
+        Some(("wait", put)) => return marked(StrataMark::Waiter, put),
         None => (Op::Put, text),
         Some(("del", rest)) => (Op::Del, rest),
         Some(("lock", rest)) => (Op::Lock, rest),

@@ -202,7 +202,7 @@ impl World {
             regions: vec![Replica {
                 region,
                 store_id: 1,
-                term: 1,
+                term: strata_storage::bootstrap::BOOTSTRAP_TERM + 1,
             }],
             v1_use: Version1Use::Transactional,
             ..State::default()

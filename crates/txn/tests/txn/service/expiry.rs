@@ -3,19 +3,19 @@
 use crate::harness::{Cluster, Gate, HOUR, ms};
 
 /// Starts a store whose GC life time is so long that no round begins.
-fn start() -> Cluster {
+pub(super) fn start() -> Cluster {
     let cluster = Cluster::with_life_time(720 * HOUR);
     cluster.start_gc();
     cluster
 }
 
-fn expired(cluster: &Cluster) -> u64 {
+pub(super) fn expired(cluster: &Cluster) -> u64 {
     let count = |store_id| cluster.service(store_id).metrics().expired_keys.get();
     count(1) + count(2)
 }
 
 /// Returns the number of stored records that contain this text.
-fn records(cluster: &Cluster, text: &str) -> usize {
+pub(super) fn records(cluster: &Cluster, text: &str) -> usize {
     let lines = cluster.run("dump");
     lines.iter().filter(|line| line.contains(text)).count()
 }

@@ -9,6 +9,7 @@ mod expiry;
 mod fairness;
 mod fast_clocks;
 mod granted;
+mod leases;
 mod leftovers;
 mod lock_waits;
 mod many_regions;

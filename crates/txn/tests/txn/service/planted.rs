@@ -49,7 +49,7 @@ fn planted_fault_in_each_ordering_rule_fails_its_test() {
 
 #[test]
 fn planted_fault_that_few_seeds_detect_fails_its_test() {
-    let tests: [(Fault, fn()); 6] = [
+    let tests: [(Fault, fn()); 7] = [
         (
             Fault::NewLeaderNotSynced,
             timestamps::new_leader_commits_above_every_read_that_the_old_leader_served,
@@ -73,6 +73,10 @@ fn planted_fault_that_few_seeds_detect_fails_its_test() {
         (
             Fault::MaximumExpiresLiveLock,
             client_gc::client_gc_waits_until_the_locks_expire,
+        ),
+        (
+            Fault::LockCountsOutage,
+            leases::lock_does_not_count_an_outage_of_region_1,
         ),
     ];
     assert_tests_detect(Fault::RARE_IN_TXN, &tests);

@@ -1,14 +1,14 @@
 //! Keeps an import from giving a lock a second holder.
 //!
-//! An export contains the records of locks. Written back, an old record would end the current hold without
-//! a word, or give the lock back to a holder that has released it.
+//! The output of a scan contains the records of locks. Written back, an old record would end the current
+//! hold without a word, or give the lock back to a holder that has released it.
 
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use strata_client::Transaction;
-use strata_client::internal::is_held;
+use strata_client::internal::{expired_lock, is_lock, is_unmarked_lock};
 use strata_client::txn::TxnResult;
+use strata_client::{Timestamp, TxnClient};
 
 use crate::commands::kv::rows::Row;
 use crate::{output, text};
@@ -17,21 +17,25 @@ use crate::{output, text};
 const NAMED_MAX: usize = 10;
 
 /// Returns the keys of the rows that are locks, and are held according to the row or to the cluster.
-pub async fn spared(txn: &Transaction, rows: &[(u64, Row)]) -> TxnResult<BTreeSet<Bytes>> {
-    let now = txn.start_timestamp();
+pub async fn spared(
+    client: &TxnClient,
+    now: Timestamp,
+    rows: &[(u64, Row)],
+) -> TxnResult<BTreeSet<Bytes>> {
     let (mut spared, mut expired) = (BTreeSet::new(), Vec::new());
     for (_, row) in rows {
-        match is_held(&row.value, now) {
-            Some(true) => spared.extend([row.key.clone()]),
-            Some(false) => expired.push(row.key.clone()),
-            None => {}
+        if is_unmarked_lock(&row.value, now, now) {
+            spared.insert(row.key.clone());
+        } else if expired_lock(&row.value).is_some() {
+            expired.push(row.key.clone());
         }
     }
-    if !expired.is_empty() {
-        let current = txn.batch_get(&expired).await?.into_iter();
-        let held = current.filter(|(_, value)| is_held(value, now) == Some(true));
-        spared.extend(held.map(|(key, _)| key));
-    }
+    let current = client.snapshot(now).items(&expired, usize::MAX).await?;
+    let held = current
+        .into_iter()
+        .flatten()
+        .filter(|item| is_lock(item, now));
+    spared.extend(held.map(|item| item.key));
     Ok(spared)
 }
 

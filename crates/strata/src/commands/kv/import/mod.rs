@@ -282,7 +282,8 @@ impl Import<'_> {
     async fn put(&self, rows: &[(u64, Row)]) -> Result<u64, WriteError> {
         if self.connection.space.is_txn {
             let put_all = async |txn: &mut Transaction| {
-                let spared = locks::spared(txn, rows).await?;
+                let spared =
+                    locks::spared(self.connection.txn(), txn.start_timestamp(), rows).await?;
                 for (_, row) in rows.iter().filter(|(_, row)| !spared.contains(&row.key)) {
                     let (key, value) = (&row.key, row.value.clone());
                     match Duration::from_secs(row.ttl_seconds) {

@@ -11,7 +11,6 @@ use futures::future::{Either, select};
 use parking_lot::Mutex;
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
-use strata_client::internal::delete_expired_lock;
 use strata_client::txn::{Check, Conditional, LockError, LockOptions, TxnResult};
 use strata_client::{TxnClient, TxnError};
 
@@ -120,18 +119,19 @@ impl Actor {
         let mut owner = self.rng.random::<u64>();
         let mut last_token = None;
         while self.take_turn().await {
-            let action = self.rng.random_range(0..42);
+            let (action, sent) = (self.rng.random_range(0..40), self.port.now());
             match (action, last_token) {
-                // Act as the node that has served this lock, which tries to delete its key once the
-                // lock has expired.
-                (40.., Some(token)) => {
-                    let _ = delete_expired_lock(&self.client, &lock, token).await;
-                }
                 (0..10, _) | (_, None) => {
-                    last_token = self.acquire(&lock, owner).await.or(last_token);
+                    if let Some(token) = self.acquire(&lock, owner).await {
+                        self.rely_on(&lock, token, sent);
+                        last_token = Some(token);
+                    }
                 }
                 (10..14, Some(token)) => match self.client.renew_lock(&lock, token, TTL).await {
-                    Ok(()) => self.count("renewals"),
+                    Ok(()) => {
+                        self.rely_on(&lock, token, sent);
+                        self.count("renewals");
+                    }
                     Err(LockError::Lost) => self.count("refused renewals"),
                     Err(_) => {}
                 },
@@ -146,14 +146,8 @@ impl Actor {
                     owner = self.rng.random();
                     last_token = None;
                 }
-                // The holder freezes until about when its lock expires. Its node then tries to
-                // delete the lock's key.
-                (23, Some(token)) => {
-                    if let Ok(Some(left)) = delete_expired_lock(&self.client, &lock, token).await {
-                        self.port.sleep(left).await;
-                        let _ = delete_expired_lock(&self.client, &lock, token).await;
-                    }
-                }
+                // The holder freezes until about when its lock expires.
+                (23, _) => self.port.sleep(TTL + Duration::from_secs(2)).await,
                 (_, Some(token)) => {
                     let claims = vec![Claim::Lock(lock.clone(), token)];
                     if self.write(claims, key(number + LOCKS), true).await == Outcome::Failed {
@@ -162,6 +156,12 @@ impl Actor {
                 }
             }
         }
+    }
+
+    /// Notes that a holder relies on its lock from now, until the TTL since its request has passed.
+    fn rely_on(&self, lock: &Bytes, token: u64, sent: Duration) {
+        let (time, mut journal) = (self.port.now()..sent + TTL, self.journal.lock());
+        journal.conditions.holds.push((lock.clone(), token, time));
     }
 
     /// Tries to acquire an application's lock. At random, the call also publishes a value or waits

@@ -2,6 +2,8 @@
 //! that the stores have applied, so puts with an unknown outcome are checked too.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::time::Duration;
 
 use bytes::Bytes;
 use serde_json::Value;
@@ -10,6 +12,7 @@ use strata_client::Timestamp;
 
 use super::{LOCKS, REGISTERS};
 use crate::checks::violation::Violation;
+use crate::txn::stored::parse_content;
 
 /// What a request requires of a key.
 #[derive(Clone, Debug)]
@@ -63,6 +66,10 @@ pub(in crate::txn) struct ConditionModel {
     violations: Vec<Violation>,
     /// The tokens that a holder has tried to release.
     pub(super) released: BTreeSet<u64>,
+    /// The lock, the token and the true time of each hold on which a holder has relied.
+    pub(super) holds: Vec<(Bytes, u64, Range<Duration>)>,
+    /// The tokens with a record that does not expire, because the cluster level was too low.
+    unmarked: BTreeSet<u64>,
     pub(super) counts: BTreeMap<&'static str, u64>,
 }
 
@@ -88,8 +95,12 @@ impl ConditionModel {
         kind: CommitKind,
         record: &Bytes,
     ) {
+        let (expires_at_ms, value) = parse_content(record);
+        if expires_at_ms == 0 && value.starts_with(b"{") {
+            self.unmarked.insert(Lease::parse(&value).token);
+        }
         let value = match kind {
-            CommitKind::Put => Some(record.slice(10..)),
+            CommitKind::Put => Some(value),
             CommitKind::Delete => None,
             CommitKind::Lock => return,
         };
@@ -105,7 +116,23 @@ impl ConditionModel {
             let versions = self.versions.remove(&super::key(number));
             self.check_lock(versions.unwrap_or_default());
         }
+        self.check_holds();
         std::mem::take(&mut self.violations)
+    }
+
+    /// Checks that no marked lock has passed on while its holder relied on it, whatever the clocks did.
+    fn check_holds(&mut self) {
+        let holds = std::mem::take(&mut self.holds);
+        for (lock, token, time) in &holds {
+            if self.released.contains(token) || self.unmarked.contains(token) {
+                continue;
+            }
+            self.count("marked holds");
+            let mut later = holds.iter().filter(|next| next.0 == lock && next.1 > *token);
+            if let Some(next) = later.find(|next| next.2.start < time.end) {
+                self.report(format!("two holders: {next:?} during {token} at {time:?}"));
+            }
+        }
     }
 
     fn report(&mut self, detail: String) {
