@@ -1,7 +1,4 @@
-"""Lists the instances of a service, or registers one: registry.py URLS SERVICE [ADDRESS].
-
-Locks expire during an outage of the cluster. After one, keep your last list for a TTL (15 s).
-"""
+"""Lists the instances of a service, or registers one: registry.py URLS SERVICE [ADDRESS]."""
 
 import sys
 import uuid
@@ -17,4 +14,4 @@ while True:
                 lock.wait_lost()
         else:
             for holders in db.holders(prefix):
-                print(*sorted(holders.values()), flush=True)
+                print(*sorted(set(holders.values())), flush=True)
