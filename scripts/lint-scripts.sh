@@ -5,7 +5,7 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 
 python_files=(bench/{*,*/__init__,harness/{go_load,run},instructions/access_cost}.py
-    bench/parts/{builds,data,follow,http_api,large_txn,network,regions,release,scaling,scheduling,txn}.py
+    bench/parts/{builds,data,features,follow,http_api,large_txn,network,regions,release,scaling,scheduling,txn}.py
     scripts/containers/*.py examples/python/transfer.py tests/clients/python/{transactions,transfer_unknown}.py)
 # mypy checks these separately, because both lists have a module named transfer.
 http_files=(examples/http/*.py tests/http_api/*.py tests/clients/openapi/main.py)
