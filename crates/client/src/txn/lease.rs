@@ -392,23 +392,21 @@ impl TxnClient {
     /// Extends the caller's lease, or without a `ttl` deletes it. Returns its token.
     pub(super) async fn change_lease(&self, change: Change<'_>) -> Result<u64, LockError> {
         change.validate()?;
-        let is_holder = match change.claim {
-            Claim::Token(_) => true,
-            Claim::Owner(_) => {
-                let now = self.timestamp().await?;
-                let stored = Lease::read(&self.snapshot(now), change.key).await??;
-                change.claim.lease(stored, now)?.is_live(now)
-            }
-        };
         // Each fenced write of the holder briefly locks this key, to check its token. If the holder writes
-        // constantly, an optimistic renewal could conflict every time, until the lease has expired. A holder
-        // therefore uses pessimistic transactions, which wait for their turn.
-        let locking = if is_holder {
-            Locking::Always
-        } else {
-            Locking::Never
+        // constantly, an optimistic renewal could conflict every time, until the lease has expired. Later
+        // attempts are therefore pessimistic, and wait for their turn.
+        let attempt = |txn: Transaction| async move {
+            // A caller that has lost a race for the lock must not get in the way of the winner.
+            if txn.locks.is_some() {
+                let stored = Lease::read(&txn.snapshot, change.key).await?;
+                let now = txn.start_timestamp();
+                if let Err(refused) = stored.and_then(|stored| change.claim.lease(stored, now)) {
+                    return Ok(Err(refused));
+                }
+            }
+            try_change(txn, change).await
         };
-        self.retry_conflicts(locking, |txn| try_change(txn, change))
+        self.retry_conflicts(Locking::AfterConflict, attempt)
             .await?
     }
 }

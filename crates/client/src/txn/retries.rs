@@ -11,7 +11,6 @@ const CONFLICT_TIME_MAX: Duration = Duration::from_secs(10);
 pub(super) enum Locking {
     Never,
     AfterConflict,
-    Always,
 }
 
 impl TxnClient {
@@ -66,8 +65,6 @@ impl TxnClient {
             .clone()
             .with_lock_timeout(lock_timeout.min(CONFLICT_TIME_MAX));
         let options = TxnOptions {
-            pessimistic: locking == Locking::Always,
-            strict_commit_order: true,
             attempts: u32::MAX,
             ..TxnOptions::default()
         };
@@ -78,7 +75,7 @@ impl TxnClient {
                 Err(error) if self.backend().now() < deadline => retries.back_off(error).await?,
                 result => return result,
             }
-            retries.options.pessimistic = locking != Locking::Never;
+            retries.options.pessimistic = locking == Locking::AfterConflict;
         }
     }
 }
