@@ -1,11 +1,14 @@
-//! Writes many keys as independent one-phase commits, for restores.
+//! Writes many keys as independent one-phase commits, for restores and imports.
 
-use super::attempts::Attempts;
+use super::attempts::{Attempts, concurrently};
 use super::backend::Position;
 use super::keys::encode;
 use super::transaction::put;
 use super::{TxnClient, TxnError, TxnResult};
+use crate::Route;
 use bytes::Bytes;
+use std::sync::Arc;
+use std::time::Duration;
 use strata_proto::kvrpcpb::{Mutation, Op, PrewriteRequest};
 
 /// Maximum number of keys in one commit.
@@ -16,7 +19,7 @@ const COMMIT_BYTES_MAX: usize = 256 << 10;
 impl TxnClient {
     /// Writes pairs in bulk, at new timestamps. The keys must be in strictly ascending order.
     ///
-    /// This is not a transaction: it commits one batch at a time, overwrites concurrent commits,
+    /// This is not a transaction: it commits each batch on its own, overwrites concurrent commits,
     /// and may commit a batch twice. Use it only on keys that nobody else is using.
     ///
     /// # Errors
@@ -25,6 +28,21 @@ impl TxnClient {
     pub async fn load(&self, pairs: impl IntoIterator<Item = (Bytes, Bytes)>) -> TxnResult<()> {
         let changes = Vec::from_iter(pairs.into_iter().map(|(key, value)| (key, Some(value))));
         self.load_changes(changes).await
+    }
+
+    /// Like [`Self::load`], but the keys may be in any order, and each has a TTL in seconds, or 0.
+    ///
+    /// # Errors
+    /// Same as [`Self::load`], also for a repeated or empty key.
+    pub async fn load_with_ttls(&self, rows: Vec<(Bytes, Bytes, u64)>) -> TxnResult<()> {
+        let (clock, mut changes) = (self.begin().await?, Vec::new());
+        for (key, value, ttl_seconds) in rows {
+            self.api.key(&key)?;
+            let ttl = (ttl_seconds > 0).then(|| Duration::from_secs(ttl_seconds));
+            changes.push((key, Some(value), clock.expiry_after(ttl)?));
+        }
+        changes.sort_unstable_by(|a, b| a.0.cmp(&b.0));
+        self.commit_batches(changes, false).await
     }
 
     /// Like [`Self::load`], but deletes each key whose value is `None`.
@@ -70,31 +88,31 @@ impl TxnClient {
                 "the keys are not ascending".into(),
             ));
         }
-        let mut rest = &mutations[..];
+        let (mut rest, mut tasks) = (&mutations[..], Vec::new());
         while !rest.is_empty() {
-            rest = &rest[self.commit_first(rest, restores).await?..];
+            let (_, count) = first_batch(&mut Attempts::new(self), rest).await?;
+            let mut batch;
+            (batch, rest) = rest.split_at(count);
+            tasks.push(async move {
+                while !batch.is_empty() {
+                    batch = &batch[self.commit_first(batch, restores).await?..];
+                }
+                Ok(())
+            });
         }
-        Ok(())
+        concurrently(tasks, Result::is_err)
+            .await
+            .into_iter()
+            .collect()
     }
 
     /// Commits the longest prefix of `mutations` that fits in one request, and returns its length.
     /// Each attempt is a new transaction, so the outcome of an earlier attempt does not matter.
-    async fn commit_first(&self, mutations: &[Mutation], restores: bool) -> TxnResult<usize> {
-        let mut bytes = 0;
-        let fitting = mutations
-            .iter()
-            .take(COMMIT_KEYS_MAX)
-            .take_while(|mutation| {
-                bytes += mutation.key.len() + mutation.value.len();
-                bytes <= COMMIT_BYTES_MAX
-            });
-        let mut count = fitting.count().max(1);
+    async fn commit_first(&self, mut mutations: &[Mutation], restores: bool) -> TxnResult<usize> {
         let first = &mutations[0].key;
         let mut attempts = Attempts::new(self);
         loop {
-            let route = attempts.locate(Position::At(encode(first))).await?;
-            count = 1 + mutations[1..count]
-                .partition_point(|other| route.contains(&encode(&other.key)));
+            let (route, count) = first_batch(&mut attempts, mutations).await?;
             let start_version = attempts.timestamp().await?;
             let request = PrewriteRequest {
                 mutations: mutations[..count].to_vec(),
@@ -117,7 +135,7 @@ impl TxnClient {
                 Ok(Some(response)) => response,
                 Ok(None) => continue,
                 Err(TxnError::TooLarge) if count > 1 => {
-                    count /= 2;
+                    mutations = &mutations[..count / 2];
                     continue;
                 }
                 Err(error) => return Err(error),
@@ -139,4 +157,25 @@ impl TxnClient {
             }
         }
     }
+}
+
+/// Returns the region of the first mutation, and how many mutations one commit in it can take.
+async fn first_batch(
+    attempts: &mut Attempts<'_>,
+    mutations: &[Mutation],
+) -> TxnResult<(Arc<Route>, usize)> {
+    let route = attempts
+        .locate(Position::At(encode(&mutations[0].key)))
+        .await?;
+    let mut bytes = 0;
+    let fitting = mutations
+        .iter()
+        .take(COMMIT_KEYS_MAX)
+        .take_while(|mutation| {
+            bytes += mutation.key.len() + mutation.value.len();
+            bytes <= COMMIT_BYTES_MAX
+        });
+    let others = &mutations[1..fitting.count().max(1)];
+    let count = 1 + others.partition_point(|other| route.contains(&encode(&other.key)));
+    Ok((route, count))
 }

@@ -6,9 +6,9 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use strata_client::TxnClient;
 use strata_client::internal::{expired_lock, is_lock, is_unmarked_lock};
 use strata_client::txn::TxnResult;
-use strata_client::{Timestamp, TxnClient};
 
 use crate::commands::kv::rows::Row;
 use crate::{output, text};
@@ -17,11 +17,8 @@ use crate::{output, text};
 const NAMED_MAX: usize = 10;
 
 /// Returns the keys of the rows that are locks, and are held according to the row or to the cluster.
-pub async fn spared(
-    client: &TxnClient,
-    now: Timestamp,
-    rows: &[(u64, Row)],
-) -> TxnResult<BTreeSet<Bytes>> {
+pub async fn spared(client: &TxnClient, rows: &[(u64, Row)]) -> TxnResult<BTreeSet<Bytes>> {
+    let now = client.timestamp().await?;
     let (mut spared, mut expired) = (BTreeSet::new(), Vec::new());
     for (_, row) in rows {
         if is_unmarked_lock(&row.value, now, now) {

@@ -46,8 +46,7 @@ use nix::sys::signal::Signal;
 use records::Records;
 use serde_json::json;
 use std::collections::BTreeSet;
-use std::time::Duration;
-use strata_client::{Error, Transaction, TxnError};
+use strata_client::{Error, TxnError};
 use table::Table;
 
 /// Maximum number of rows in a batch.
@@ -280,32 +279,21 @@ impl Import<'_> {
 
     /// Writes rows, and returns how many were not skipped.
     async fn put(&self, rows: &[(u64, Row)]) -> Result<u64, WriteError> {
-        if self.connection.space.is_txn {
-            let put_all = async |txn: &mut Transaction| {
-                let spared =
-                    locks::spared(self.connection.txn(), txn.start_timestamp(), rows).await?;
-                for (_, row) in rows.iter().filter(|(_, row)| !spared.contains(&row.key)) {
-                    let (key, value) = (&row.key, row.value.clone());
-                    match Duration::from_secs(row.ttl_seconds) {
-                        Duration::ZERO => txn.put(key, value).await?,
-                        ttl => txn.put_with_ttl(key, value, ttl).await?,
-                    }
-                }
-                Ok(spared)
-            };
-            let spared = self.connection.commit(put_all).await?;
-            if let Some(warning) = locks::warning(&spared) {
-                self.bar.suspend(|| output::note(&warning));
-            }
-            return Ok((rows.len() - spared.len()) as u64);
+        let triple = |(_, row): &(u64, Row)| (row.key.clone(), row.value.clone(), row.ttl_seconds);
+        if !self.connection.space.is_txn {
+            let raw = &self.connection.raw;
+            raw.batch_put_with_ttls(rows.iter().map(triple).collect())
+                .await?;
+            return Ok(rows.len() as u64);
         }
-        let count = rows.len() as u64;
-        let rows = rows
-            .iter()
-            .map(|(_, row)| (row.key.clone(), row.value.clone(), row.ttl_seconds));
-        let raw = &self.connection.raw;
-        raw.batch_put_with_ttls(rows.collect()).await?;
-        Ok(count)
+        let client = self.connection.txn();
+        let spared = locks::spared(client, rows).await?;
+        let written = rows.iter().filter(|(_, row)| !spared.contains(&row.key));
+        client.load_with_ttls(written.map(triple).collect()).await?;
+        if let Some(warning) = locks::warning(&spared) {
+            self.bar.suspend(|| output::note(&warning));
+        }
+        Ok((rows.len() - spared.len()) as u64)
     }
 
     /// Writes a batch row by row until the store refuses a row. The returned error names that row's
