@@ -49,6 +49,33 @@ pub fn write_out(bytes: &[u8]) -> Outcome {
     }
 }
 
+/// Prints many lines on stdout with few system calls. Dropping it prints the remaining ones.
+#[derive(Default)]
+pub struct Lines(String);
+
+impl Lines {
+    /// A pipe takes a write of this size whole, so a signal cannot leave half a line in it.
+    const BYTES_MAX: usize = nix::libc::PIPE_BUF;
+
+    pub fn push(&mut self, line: &str) -> Outcome {
+        if self.0.len() + line.len() >= Self::BYTES_MAX {
+            self.flush()?;
+        }
+        self.0.extend([line, "\n"]);
+        Ok(())
+    }
+
+    pub fn flush(&mut self) -> Outcome {
+        write_out(std::mem::take(&mut self.0).as_bytes())
+    }
+}
+
+impl Drop for Lines {
+    fn drop(&mut self) {
+        let _ = self.flush();
+    }
+}
+
 /// Prints a line on stderr, unless stderr is reserved for data, such as an export or an archive.
 /// Write errors, as from a closed terminal, are ignored.
 pub fn note(line: &str) {

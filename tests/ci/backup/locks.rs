@@ -82,7 +82,9 @@ async fn data_with_the_fields_of_a_lock_is_restored_and_every_skipped_key_is_nam
     );
     ok(
         cluster,
-        &format!("txn put session {session}; txn put taken data; txn put copy {lock}; kv put raw {lock}"),
+        &format!(
+            "txn put session {session}; txn put taken data; txn put copy {lock}; kv put raw {lock}"
+        ),
     );
     let (time, archive) = (now(client).await, archive_of(cluster, &[]));
     client.release_lock(b"job", token).await.unwrap();
@@ -109,7 +111,10 @@ async fn data_with_the_fields_of_a_lock_is_restored_and_every_skipped_key_is_nam
     }
     let done = run(target, &words("backup restore -"), &archive).expect(0);
     assert_eq!(
-        ok(target, "txn scan --keys-only; txn get session; txn get copy; kv get raw"),
+        ok(
+            target,
+            "txn scan --keys-only; txn get session; txn get copy; kv get raw"
+        ),
         format!("copy session taken z {session} {lock} {lock}")
     );
     assert!(done.stdout.contains("2 locks released"), "{done:?}");

@@ -133,7 +133,12 @@ async fn waiter_leaves_the_queue_before_a_signal_kills_it() {
         let keys = start(&cluster, "txn scan --prefix job", &[]).wait();
         assert!(!keys.expect(0).stdout.contains("waiter/"));
         let line = format!("txn scan --hex --prefix {}", hex::encode("job\0waiter/"));
-        start(&cluster, &line, &[]).wait().expect(0).stdout.lines().count()
+        start(&cluster, &line, &[])
+            .wait()
+            .expect(0)
+            .stdout
+            .lines()
+            .count()
     };
     for signal in [Signal::SIGTERM, Signal::SIGHUP, Signal::SIGINT] {
         let mut command = Command::new("env");

@@ -208,13 +208,16 @@ fn absent(key: &[u8], hex: bool) -> Failure {
     Failure::No(format!("key {} not found", text::show(key, hex)))
 }
 
-/// Prints a row of a scan.
-pub fn print_pair(global: &Global, key: &Bytes, value: Option<&Bytes>, hex: bool) -> Outcome {
+/// Formats a row of a scan.
+pub fn pair_line(global: &Global, key: &Bytes, value: Option<&Bytes>, hex: bool) -> String {
+    if global.format == Format::Text {
+        return pair_text(key, value, hex);
+    }
     let mut row = json!({ "key": text::to_json(key, hex) });
     if let Some(value) = value {
         row["value"] = text::to_json(value, hex);
     }
-    output::print(global.format, &row, || pair_text(key, value, hex))
+    row.to_string()
 }
 
 /// Formats a key, followed by a tab and its value if there is one.

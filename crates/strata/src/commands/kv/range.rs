@@ -1,7 +1,7 @@
 //! Scans and range deletions, for both raw and transactional keys.
 
 use super::space::Space;
-use super::{done, print_pair};
+use super::{done, pair_line};
 use crate::args::{DeleteRangeArgs, Global, ListArgs, Listing, Prefix, ScanArgs};
 use crate::exit::{Failure, Outcome};
 use crate::{confirm, output, text};
@@ -84,16 +84,12 @@ pub async fn list(global: &Global, space: Space<'_>, range: Scan, listing: &List
         ..range.clone()
     };
     let mut count = 0u64;
-    let mut printed = Ok(());
+    let (mut lines, mut printed) = (output::Lines::default(), Ok(()));
     let visit = |key, value| {
         count += 1;
         if printed.is_ok() && !listing.count {
-            printed = print_pair(
-                global,
-                &key,
-                (!listing.keys_only).then_some(&value),
-                space.hex,
-            );
+            let value = (!listing.keys_only).then_some(&value);
+            printed = lines.push(&pair_line(global, &key, value, space.hex));
         }
     };
     let connection = space.connect(global).await?;
@@ -114,7 +110,7 @@ pub async fn list(global: &Global, space: Space<'_>, range: Scan, listing: &List
     if count == 0 && listing.limit != Some(0) {
         connection.hint(range).await;
     }
-    printed
+    printed.and(lines.flush())
 }
 
 /// Runs `delete-range`.

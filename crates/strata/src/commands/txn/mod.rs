@@ -317,7 +317,9 @@ fn report_failed_check(global: &Global, key: &[u8], value: Option<&Bytes>, hex: 
 
 fn print_row(global: &Global, row: &Row, hex: bool) -> Outcome {
     match row {
-        Row::Scanned(key, value) => kv::print_pair(global, key, Some(value), hex),
+        Row::Scanned(key, value) => {
+            output::write_out((kv::pair_line(global, key, Some(value), hex) + "\n").as_bytes())
+        }
         Row::Sum(key, sum) => {
             let json = json!({ "key": text::to_json(key, hex), "sum": sum });
             output::print(global.format, &json, || {

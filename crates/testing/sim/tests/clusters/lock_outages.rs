@@ -59,7 +59,8 @@ fn assert_outlasts(disturb: impl Fn(&mut Registry, u64)) {
 }
 
 fn stop(cluster: &mut Cluster, ids: &[u64]) {
-    ids.iter().for_each(|id| cluster.crash_store(*id, Crash::Kill));
+    ids.iter()
+        .for_each(|id| cluster.crash_store(*id, Crash::Kill));
     cluster.run_for(OUTAGE);
     ids.iter().for_each(|id| cluster.start_store(*id));
 }

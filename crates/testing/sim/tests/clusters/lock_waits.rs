@@ -232,7 +232,10 @@ fn waiter_wakes_when_the_lock_expires_but_not_while_it_is_renewed() {
         assert!(later.unwrap() > token);
         let waited = scene.clock.now() - renewed;
         // The leader looks for expired keys five times a second.
-        assert!(waited.abs_diff(ttl + 2 * SECOND + 100 * MS) < PROMPT, "{waited:?}");
+        assert!(
+            waited.abs_diff(ttl + 2 * SECOND + 100 * MS) < PROMPT,
+            "{waited:?}"
+        );
     });
 }
 
@@ -456,7 +459,10 @@ fn waiters_and_renewals_stay_out_of_sight() {
         let places = snapshot.scan(Scan::prefix(format!("{OWN}{QUEUE}"))).await;
         assert_eq!(client.lock_holder(&places.unwrap()[0].0).await, Ok(None));
         for value in [None, Some("new"), Some("new"), None] {
-            client.renew_lock_with(KEY, token, HOUR, value).await.unwrap();
+            client
+                .renew_lock_with(KEY, token, HOUR, value)
+                .await
+                .unwrap();
         }
         scene.clock.sleep(61 * SECOND).await;
         assert_eq!(scene.keys().await, 1);

@@ -5,7 +5,7 @@ mod on_change;
 use std::io::IsTerminal;
 
 use bytes::Bytes;
-use futures::TryStreamExt;
+use futures::{FutureExt, TryStreamExt};
 use serde_json::{Value, json};
 use strata_client::internal::moment::LOCAL_CLOCK;
 use strata_client::txn::{Version, WatchEvent, WatchOptions};
@@ -59,16 +59,22 @@ pub async fn run(global: &Global, space: Space<'_>, args: &WatchArgs) -> Outcome
         client,
         hex: space.hex,
     };
+    let mut lines = output::Lines::default();
     if args.snapshot {
         let snapshot = client.snapshot(now);
         let mut pages = snapshot.pages(range)?;
         while let Some(items) = connection.explain(pages.next_items().await).await? {
             for item in items {
                 let fields = vec![("key", item.key), ("value", item.value)];
-                print(&printer.line("put", item.committed, fields).await?)?;
+                lines.push(
+                    &printer
+                        .line("put", item.committed, fields)
+                        .await?
+                        .to_string(),
+                )?;
             }
         }
-        print(&printer.line("resolved", now, Vec::new()).await?)?;
+        lines.push(&printer.line("resolved", now, Vec::new()).await?.to_string())?;
     }
     // Only a script resumes from `resolved` lines. On a terminal, they would push the changes away.
     let shows_resolved = global.format == Format::Json || !std::io::stdout().is_terminal();
@@ -82,11 +88,17 @@ pub async fn run(global: &Global, space: Space<'_>, args: &WatchArgs) -> Outcome
         }
         (_, other) => other,
     };
-    while let Some(event) = events
-        .try_next()
-        .await
-        .map_err(|error| explain(error, had_grant))?
-    {
+    loop {
+        let next = match events.try_next().now_or_never() {
+            Some(next) => next,
+            None => {
+                lines.flush()?;
+                events.try_next().await
+            }
+        };
+        let Some(event) = next.map_err(|error| explain(error, had_grant))? else {
+            return lines.flush();
+        };
         had_grant = space.keyspace.is_some();
         let expired = matches!(event, WatchEvent::Delete { expired: true, .. });
         let (kind, ts, fields) = match event {
@@ -106,9 +118,8 @@ pub async fn run(global: &Global, space: Space<'_>, args: &WatchArgs) -> Outcome
         if expired {
             line["expired"] = true.into();
         }
-        print(&line)?;
+        lines.push(&line.to_string())?;
     }
-    Ok(())
 }
 
 /// Returns the key to watch, and the command to run on changes. The words after `--` are normally
@@ -130,10 +141,6 @@ fn key_and_command(args: &WatchArgs) -> Result<(Option<&str>, &[String]), Failur
         }
         command => Ok((args.key.as_deref(), command)),
     }
-}
-
-fn print(line: &Value) -> Outcome {
-    output::write_out(format!("{line}\n").as_bytes())
 }
 
 struct Printer<'a> {

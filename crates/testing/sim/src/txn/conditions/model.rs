@@ -128,7 +128,9 @@ impl ConditionModel {
                 continue;
             }
             self.count("marked holds");
-            let mut later = holds.iter().filter(|next| next.0 == lock && next.1 > *token);
+            let mut later = holds
+                .iter()
+                .filter(|next| next.0 == lock && next.1 > *token);
             if let Some(next) = later.find(|next| next.2.start < time.end) {
                 self.report(format!("two holders: {next:?} during {token} at {time:?}"));
             }
