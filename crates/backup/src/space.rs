@@ -4,6 +4,8 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 use strata_access::KEYSPACE_ID_MAX;
+use strata_client::Timestamp;
+use strata_client::internal::is_unmarked_lock;
 use strata_client::txn::ApiVersion;
 use strata_keys::{KeyRange, Mode, PlainKey, successor};
 use strata_proto::LOCK_EXPIRY_MS;
@@ -92,6 +94,9 @@ pub(crate) trait SpaceExt {
     /// Returns whether a pair is marked as an application's lock.
     fn is_lock(self, pair: &StoredPair) -> bool;
 
+    /// Returns whether a pair that was read at `timestamp` counts as a lock because of its value.
+    fn is_unmarked_lock(self, pair: &StoredPair, timestamp: u64) -> bool;
+
     /// Encodes a key in the format of region boundaries, so that it can be compared with them.
     fn compared(self, key: &Bytes) -> Bytes;
 }
@@ -132,6 +137,12 @@ impl SpaceExt for Space {
 
     fn is_lock(self, pair: &StoredPair) -> bool {
         pair.expires_at_ms == LOCK_EXPIRY_MS && matches!(self.api(), Api::Txn(_))
+    }
+
+    fn is_unmarked_lock(self, pair: &StoredPair, timestamp: u64) -> bool {
+        pair.expires_at_ms == 0
+            && matches!(self.api(), Api::Txn(_))
+            && is_unmarked_lock(&pair.value, Timestamp::from_version(timestamp))
     }
 
     fn compared(self, key: &Bytes) -> Bytes {

@@ -57,6 +57,7 @@ impl Lines {
     /// A pipe takes a write of this size whole, so a signal cannot leave half a line in it.
     const BYTES_MAX: usize = nix::libc::PIPE_BUF;
 
+    /// Adds a line, which has no final newline.
     pub fn push(&mut self, line: &str) -> Outcome {
         if self.0.len() + line.len() >= Self::BYTES_MAX {
             self.flush()?;
@@ -65,6 +66,7 @@ impl Lines {
         Ok(())
     }
 
+    /// Prints the lines so far.
     pub fn flush(&mut self) -> Outcome {
         write_out(std::mem::take(&mut self.0).as_bytes())
     }

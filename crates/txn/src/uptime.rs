@@ -32,8 +32,8 @@ const LATENESS_MAX: Duration = Duration::from_secs(1);
 const JUMP_MS_MIN: u64 = 250;
 /// Maximum number of gaps. Beyond it, the two oldest become one.
 const GAPS_MAX: usize = 64;
-/// After a region has resumed, a lock lasts for its TTL, but at most this long. Otherwise, hourly changes
-/// of the leader could keep a dead holder's lock forever.
+/// After a region has resumed, a lock lasts for at least its TTL or this long, whichever is less. With the
+/// whole TTL, hourly elections could keep a dead holder's lock forever.
 const RESUMED_TIME_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Default)]

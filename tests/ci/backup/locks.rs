@@ -111,13 +111,12 @@ async fn data_with_the_fields_of_a_lock_is_restored_and_every_skipped_key_is_nam
     }
     let done = run(target, &words("backup restore -"), &archive).expect(0);
     assert_eq!(
-        ok(
-            target,
-            "txn scan --keys-only; txn get session; txn get copy; kv get raw"
-        ),
-        format!("copy session taken z {session} {lock} {lock}")
+        ok(target, "txn scan --keys-only; txn get session; kv get raw"),
+        format!("copy session taken z {session} {lock}")
     );
-    assert!(done.stdout.contains("2 locks released"), "{done:?}");
+    assert!(done.stdout.contains("3 locks released"), "{done:?}");
+    assert!(ok(target, "txn get copy").ends_with(r#""expires_ms":0}"#));
+    assert_eq!(named(&done), r#""copy""#);
     assert!(!done.stderr.contains("check the clocks"), "{done:?}");
     let refused = client.acquire_lock(b"z", "a", HOUR).await;
     assert_eq!(refused, Err(strata_client::txn::LockError::NotALock));

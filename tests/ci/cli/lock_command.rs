@@ -204,7 +204,7 @@ async fn import_ends_and_revives_no_lock_but_writes_data_of_the_same_form() {
     let imported = run(&format!("txn import {}", file.display()));
     assert_eq!(imported.stdout, "1 row imported\n");
     assert!(
-        imported.stderr.contains("locks in use: job, old"),
+        imported.stderr.contains("rows of locks: job, old"),
         "{imported:?}"
     );
     assert_eq!(client.lock_holder(b"job").await, Ok(None));

@@ -7,7 +7,6 @@ use std::io::{self, Seek};
 
 use bytes::Bytes;
 use strata_client::Timestamp;
-use strata_client::internal::is_unmarked_lock;
 use strata_proto::keyspacepb::{KeyspaceMeta, KeyspaceState};
 use strata_proto::kvrpcpb::KeyRange;
 use strata_proto::stratapb::{ArchiveHeader, StoredPair, Version1Use};
@@ -117,11 +116,11 @@ impl Pairs<'_> {
 
 /// Compares `part` of the archive in `file` with the cluster, whose transactional keys are read at
 /// `timestamp`. Fails at a difference in a disabled keyspace. A resumed undo passes the time at which
-/// its first run began as `since`. All passes of one run must get the same `began`.
+/// its first run began as `since`.
 pub(super) async fn pass(
     cluster: &Cluster,
     (file, part, uncertain): (&File, &ArchiveHeader, &[Uncertain]),
-    (since, began, timestamp): (Option<u64>, Timestamp, Timestamp),
+    (since, timestamp): (Option<u64>, Timestamp),
     mode: Mode<'_>,
     pace: &mut Pace,
     mut locks: Option<&mut LockNames<'_>>,
@@ -159,7 +158,7 @@ pub(super) async fn pass(
             missing: &missing,
             disabled: &disabled,
             now: timestamp,
-            began,
+            archive_ts: part.timestamp,
             clock_ms: 0,
             later: since.map(|since| (since, timestamp.version())),
             pace,
@@ -213,8 +212,7 @@ struct Merge<'a, 'b> {
     disabled: &'a [KeyspaceMeta],
     /// A pair that has expired by this time counts as absent, on both sides.
     now: Timestamp,
-    /// An unmarked lock that was held at this time counts as a lock, even if it has expired since.
-    began: Timestamp,
+    archive_ts: u64,
     /// The latest region clock so far.
     clock_ms: u64,
     /// In a resumed undo, the timestamps of its first run and of this one. Keys that were written
@@ -238,20 +236,21 @@ impl Merge<'_, '_> {
         found: Option<&StoredPair>,
     ) -> Result<()> {
         let space = self.space;
-        let is_lock = |pair: &StoredPair| {
-            space.is_lock(pair)
-                || matches!(space.api(), Api::Txn(_))
-                    && is_unmarked_lock(&pair.value, self.now, self.began)
-        };
         let [mut wanted, mut found] = [wanted, found].map(|pair| {
             pair.filter(|pair| !is_expired(pair, self.now.physical as u64) || space.is_lock(pair))
         });
-        if let Some(lock) = wanted.into_iter().chain(found).find(|pair| is_lock(pair)) {
+        let lock_of = |pair: Option<_>, ts| {
+            pair.filter(|pair: &&StoredPair| {
+                space.is_lock(pair) || space.is_unmarked_lock(pair, ts)
+            })
+        };
+        let found_lock = lock_of(found, self.now.version());
+        if let Some(lock) = lock_of(wanted, self.archive_ts).or(found_lock) {
             let was_data = wanted.or(found).is_some_and(|pair| !space.is_lock(pair));
             if let Some(locks) = self.locks.as_mut().filter(|_| was_data && wanted != found) {
                 locks.name(space, &lock.key);
             }
-            (wanted, found) = (None, found.filter(|pair| !is_lock(pair)));
+            (wanted, found) = (None, found.filter(|_| found_lock.is_none()));
             self.counts.locks += u64::from(found.is_none());
         }
         let Some(pair) = wanted.or(found) else {

@@ -1,7 +1,7 @@
-//! Tells the user about the data that an overwrite does not restore, because its key is used as a lock.
+//! Tells the user which keys do not get their earlier value because of a lock.
 //!
-//! Writing a lock would revive an old token, and replacing one would evict its holder. An overwrite
-//! therefore writes no key that is a lock now, or was one in the archive.
+//! Writing a lock would revive an old token, and replacing one would evict its holder. That can cost data:
+//! a key may have become a lock since the backup, and a value can have the form of an unmarked lock.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -15,7 +15,7 @@
 //!
 //! A target that has data is restored by `overwrite` instead, which writes the differences (`diff`).
 //! It first checks that they fit (`quotas`). `undo` overwrites with the cluster's own past, and
-//! checks what a resumed run discards (`later`). Both leave `locks` alone.
+//! checks what a resumed run discards (`later`). All of them name the keys that `locks` keep them from restoring.
 
 mod access;
 mod compare;

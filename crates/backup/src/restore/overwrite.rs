@@ -123,8 +123,8 @@ pub(super) async fn overwrite_from(
         .map(|own| own.blocks_done);
     let since = first_timestamp.filter(|_| matches!(run, Run::Preview | Run::Undo));
     check_mode(&cluster, &part).await?;
-    let began = cluster.txn.timestamp().await?;
-    warn_if_behind(began.physical as u64, &part, progress);
+    let now_ms = cluster.txn.timestamp().await?.physical as u64;
+    warn_if_behind(now_ms, &part, progress);
     let (summary, keyspace_ids) = verify(reader, part.clone(), options).await?;
     let (keyspaces, has_disabled) = check(&cluster, &part, &keyspace_ids, options).await?;
     // Reading the erasures also begins their record, which must precede the undo timestamp.
@@ -155,7 +155,7 @@ pub(super) async fn overwrite_from(
         let found = diff::pass(
             &cluster,
             (file, &part, &options.uncertain),
-            (since, began, hold.timestamp),
+            (since, hold.timestamp),
             mode,
             &mut pace,
             locks.as_mut(),

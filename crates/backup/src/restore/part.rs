@@ -79,15 +79,19 @@ impl Part {
             if let Some(id) = new_id {
                 pair.key = mode.key(id, space.user_key(&pair.key).1).into();
             }
-            if !space.is_lock(pair) {
+            let is_marked = space.is_lock(pair);
+            if !is_marked && !space.is_unmarked_lock(pair, self.header.timestamp) {
                 return true;
             }
             locks += 1;
-            // If this cluster's clock is behind, a free lock must remember its token for a while.
-            if let Some((value, until_ms)) = expired_lock(&pair.value) {
-                (pair.value, pair.expires_at_ms) = (value.into(), until_ms);
+            let (value, until_ms) = expired_lock(&pair.value).unwrap_or_default();
+            pair.value = value.into();
+            // If this cluster's clock is behind, a free lock must remember its token for a while. An
+            // unmarked one might be data, so its key stays.
+            if is_marked {
+                pair.expires_at_ms = until_ms;
             }
-            pair.expires_at_ms > start_ms
+            !is_marked || until_ms > start_ms
         });
         locks
     }

@@ -9,6 +9,7 @@ use futures::{StreamExt, TryStreamExt};
 use tokio::sync::{Semaphore, mpsc};
 
 use super::compare::Sums;
+use super::locks::LockNames;
 use super::marker::Marker;
 use super::part::Part;
 use super::plan::Keyspaces;
@@ -60,6 +61,8 @@ pub(super) async fn write(
 ) -> Result<(Summary, Sums)> {
     let (first, start_ms) = (marker.blocks_done(), source.start_ms());
     let (sender, mut steps) = mpsc::channel(1);
+    let header = part.header.clone();
+    let mut locks = LockNames::new(&header, pace.progress.clone());
     let reader = tokio::task::spawn_blocking(move || source.feed(&part, first, &sender));
     let capacity = Semaphore::new(IN_FLIGHT_MIB_MAX as usize);
     let done = RefCell::new(Done {
@@ -76,6 +79,11 @@ pub(super) async fn write(
                 Step::Skip(bytes) => pace.progress.advance(bytes),
                 Step::Write(block) => {
                     keyspaces.check_data(block.keyspace_ids())?;
+                    for pair in &block.pairs {
+                        if block.space.is_unmarked_lock(pair, header.timestamp) {
+                            locks.name(block.space, &pair.key);
+                        }
+                    }
                     let bytes = block.bytes();
                     let mib = bytes.div_ceil(1 << 20).clamp(1, IN_FLIGHT_MIB_MAX.into());
                     let permit = capacity.acquire_many(mib as u32).await;

@@ -265,7 +265,7 @@ async fn try_write(
             Write::DeletePrefix(_) => {}
             Write::Touch(key, ttl) => {
                 let old = old.expect("the key was found");
-                txn.put_with_ttl(key, old.value, *ttl).await?;
+                txn.put_again(key, old, *ttl).await?;
             }
             Write::Add(key, add) => {
                 let sum = *next_sum.next().expect("each add has a sum");

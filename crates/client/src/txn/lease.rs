@@ -90,21 +90,18 @@ pub fn expired_lock(value: &[u8]) -> Option<(String, u64)> {
     Some((lease.encode(), lease.outdated_ms() as u64))
 }
 
-/// Returns whether an unmarked value, written up to `written`, can be a lock that is held at `now`. An
+/// Returns whether a value that was written up to `written` counts as a lock, although it has no mark. An
 /// application's record of the same form rarely has both a past time as its token, and a near expiry.
 #[must_use]
-pub fn is_unmarked_lock(value: &[u8], written: Timestamp, now: Timestamp) -> bool {
+pub fn is_unmarked_lock(value: &[u8], written: Timestamp) -> bool {
     Lease::decode(value, false).is_some_and(|lease| {
-        lease.token <= written.version()
-            && lease.expires_in(written) <= TTL_MAX + GRACE
-            && lease.is_live(now)
+        lease.token <= written.version() && lease.expires_in(written) <= TTL_MAX + GRACE
     })
 }
 
-/// Returns whether an item is a lock at `now`, with or without a mark.
-#[must_use]
-pub fn is_lock(item: &Item, now: Timestamp) -> bool {
-    item.is_lock || is_unmarked_lock(&item.value, item.committed, now)
+/// Returns whether an item is a lock, with or without a mark.
+pub(super) fn is_lock(item: &Item) -> bool {
+    item.is_lock || is_unmarked_lock(&item.value, item.committed)
 }
 
 /// The value of a lock's key.
@@ -549,21 +546,17 @@ mod tests {
     }
 
     #[test]
-    fn unmarked_value_is_a_lock_only_while_a_holder_can_rely_on_it() {
+    fn unmarked_lock_has_a_past_token_and_a_near_expiry() {
         const NOW_MS: u64 = 1_799_000_000_000;
         let now = Timestamp::from_version(NOW_MS << 18);
         for (token, expires_ms, is_lock) in [
             (NOW_MS << 18, NOW_MS + 3_602_000, true),
             (NOW_MS << 18, NOW_MS + 3_603_000, false),
-            (NOW_MS << 18, NOW_MS, false),
+            (NOW_MS << 18, 0, true),
             (8_817_263_549_102_938_475, NOW_MS + 5000, false),
         ] {
             let value = format!(r#"{{"owner":"a","token":"{token}","expires_ms":{expires_ms}}}"#);
-            assert_eq!(
-                is_unmarked_lock(value.as_bytes(), now, now),
-                is_lock,
-                "{value}"
-            );
+            assert_eq!(is_unmarked_lock(value.as_bytes(), now), is_lock, "{value}");
         }
     }
 

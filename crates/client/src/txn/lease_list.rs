@@ -35,7 +35,7 @@ pub async fn list_locks(snapshot: &Snapshot, prefix: &[u8]) -> TxnResult<LockLis
             bytes += item.key.len() + item.value.len();
             let lease = Lease::decode(&item.value, item.is_lock);
             let is_held =
-                |lease: &Lease| lease.is_live(now) && is_lock(&item, now) && !is_place(&item.key);
+                |lease: &Lease| lease.is_live(now) && is_lock(&item) && !is_place(&item.key);
             let Some(lease) = lease.filter(is_held) else {
                 continue;
             };

@@ -20,7 +20,7 @@ impl TxnClient {
     /// Writes pairs in bulk, at new timestamps. The keys must be in strictly ascending order.
     ///
     /// This is not a transaction: it commits each batch on its own, overwrites concurrent commits,
-    /// and may commit a batch twice. Use it only on keys that nobody else is using.
+    /// and may commit a batch twice. Use it only on keys whose concurrent writes may be lost.
     ///
     /// # Errors
     /// [`TxnError::InvalidArgument`] if the keys are out of order. After any other error, some keys

@@ -74,13 +74,30 @@ impl Transaction {
     /// nothing, if the key does not exist.
     ///
     /// # Errors
-    /// Same as [`Self::get_for_update`] and [`Self::put_with_ttl`].
+    /// Same as [`Self::get_for_update`] and [`Self::put_with_ttl`]. The key must not be a lock.
     pub async fn touch(&mut self, key: &[u8], ttl: Duration) -> TxnResult<bool> {
         let Some(stored) = self.read_for_update(key).await? else {
             return Ok(false);
         };
-        self.put_with_ttl(key, stored.value, ttl).await?;
+        self.put_again(key, stored, ttl).await?;
         Ok(true)
+    }
+
+    pub(super) async fn put_again(
+        &mut self,
+        key: &[u8],
+        old: Stored,
+        ttl: Duration,
+    ) -> TxnResult<()> {
+        // The put would remove the mark, and not extend the time in the lock's value.
+        if old.mark.is_lock() {
+            let message = format!(
+                "key \"{}\" is a lock: renew it as a lock",
+                key.escape_ascii()
+            );
+            return Err(TxnError::InvalidArgument(message));
+        }
+        self.put_with_ttl(key, old.value, ttl).await
     }
 
     /// Adds to a counter, and returns the sum.

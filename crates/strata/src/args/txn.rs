@@ -295,7 +295,7 @@ are committed instead. Without --api or --keyspace, all keys are searched, which
   strata txn import rows.json
   strata txn import customers.csv --columns id,name
 
-Each batch of rows is one transaction; the import as a whole is not.
+An import is not one transaction. It overwrites its keys in many commits.
 See `strata kv import --help` for the formats and for --resume.")]
     Import(ImportArgs),
     /// Export key-value pairs from one snapshot to a JSON, TSV or CSV file.

@@ -21,7 +21,7 @@ pub(crate) struct Scan {
     pub limit: usize,
     pub key_only: bool,
     pub need_commit_ts: bool,
-    /// The start of the range of which this scan is a page, if the client has named it.
+    /// The start of the range of which this scan is a page.
     pub whole_start: Bytes,
     /// If set, keys outside these ranges are skipped, and do not count towards the limit.
     pub within: Option<KeyRanges>,

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use strata_proto::kvrpcpb::{LockInfo, Mutation, Op, PrewriteRequest, StrataMark};
+use strata_proto::kvrpcpb::{LockInfo, Op, PrewriteRequest, StrataMark};
 use strata_proto::refusal::NEEDS_LEVEL;
 use strata_raftstore::EXPIRY_LEVEL;
 use strata_storage::keys::mvcc_key;
@@ -11,20 +11,34 @@ use super::steps::class_of;
 use super::{Target, TxnService, groups};
 use crate::command::expire::{Piece, Put, check};
 use crate::error::{Error, Result};
+use crate::timestamp::Timestamp;
 
-/// Maximum size of a marked value. Quotas admit some of those, so they must not be able to carry data.
+/// Maximum size of a marked value, and lifetime of a waiter. Quotas admit renewals and waiters, so those
+/// must not be able to store data.
 const MARKED_BYTES_MAX: usize = 1024;
+const WAITER_MS_MAX: u64 = 120_000;
 /// How long one batch of deletions may spend on resolving the transactions of dead holders.
 const RESOLVE_TIME: Duration = Duration::from_millis(500);
 
 impl TxnService {
     /// Validates the marks of applications' locks, and drops them until every store can read such
     /// records. A lock without a mark stays usable, because its value has its expiry time too.
-    pub(super) fn admit_marks(&self, mutations: &mut [Mutation]) -> Result<()> {
-        for marked in mutations.iter_mut().filter(|one| one.strata_mark != 0) {
-            if marked.strata_expires_at_ms == 0 || marked.value.len() > MARKED_BYTES_MAX {
+    pub(super) fn admit_marks(&self, request: &mut PrewriteRequest) -> Result<()> {
+        let start_ms = Timestamp(request.start_version).physical_ms();
+        for marked in request
+            .mutations
+            .iter_mut()
+            .filter(|one| one.strata_mark != 0)
+        {
+            let latest_ms = match marked.strata_mark() {
+                StrataMark::Waiter => start_ms + WAITER_MS_MAX,
+                _ => u64::MAX,
+            };
+            if !(1..=latest_ms).contains(&marked.strata_expires_at_ms)
+                || marked.value.len() > MARKED_BYTES_MAX
+            {
                 return Err(Error::abort(format!(
-                    "a marked value needs an expiry time, and at most {MARKED_BYTES_MAX} bytes"
+                    "a marked value needs a near expiry time, and at most {MARKED_BYTES_MAX} bytes"
                 )));
             }
             if self.host.cluster().levels().1 < EXPIRY_LEVEL {

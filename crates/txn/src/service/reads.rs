@@ -261,6 +261,8 @@ impl TxnService {
         check_scan_start(region, &first, direction)?;
         self.host
             .sample_keys(&snapshot.store.region, target.api.space(), &[first], false);
+        let whole_start =
+            (request.strata_whole_range).map_or(start.clone(), |whole| whole.start_key);
         let range = scan::Scan {
             start,
             end,
@@ -268,7 +270,7 @@ impl TxnService {
             limit: request.limit as usize,
             key_only: request.key_only,
             need_commit_ts: request.strata_need_commit_ts,
-            whole_start: request.strata_whole_range.unwrap_or_default().start_key,
+            whole_start,
             within: target.readable(),
         };
         let bytes_max = self.response_bytes_max(request.strata_max_response_bytes);

@@ -27,7 +27,7 @@ impl TxnService {
         if request.mutations.is_empty() {
             return Ok(PrewriteResponse::default());
         }
-        self.admit_marks(&mut request.mutations)?;
+        self.admit_marks(&mut request)?;
         let keys = self.check_prewrite(target, &request)?;
         let read_ts = Timestamp(request.start_version.max(request.for_update_ts));
         self.check_not_future(target, read_ts.max(Timestamp(request.min_commit_ts)))

@@ -54,7 +54,7 @@ pub(super) fn change(key: Key, commit_ts: u64, value: Option<u64>) -> FeedChange
         value: value.map(|value| value.to_string().into()),
         commit_ts,
         expires_at_ms: value.filter(|_| is_raw(key)).unwrap_or(0),
-        start_ts: 0,
+        ..FeedChange::default()
     }
 }
 

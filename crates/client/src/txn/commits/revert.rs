@@ -167,7 +167,7 @@ async fn try_revert(mut txn: Transaction, range: &Scan, revert: Revert) -> TxnRe
             continue;
         }
         // Writing a lock would revive an old token, and deleting one would evict its holder.
-        if old.iter().chain(&current).any(|item| is_lock(item, now)) {
+        if old.iter().chain(&current).any(is_lock) {
             done.locks.push(key);
             continue;
         }
@@ -240,7 +240,7 @@ async fn try_bring_back(
     for (index, expiry) in deleted {
         let old = &page[index];
         let expires_at_ms = expiry.unwrap_or(old.expires_at_ms);
-        if is_unexpired(expires_at_ms, now) && !is_lock(old, now) {
+        if is_unexpired(expires_at_ms, now) && !is_lock(old) {
             txn.put_until(&old.key, old.value.clone(), expires_at_ms)
                 .await?;
             written.push(Bytes::copy_from_slice(&old.key));

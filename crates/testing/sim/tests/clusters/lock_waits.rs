@@ -458,6 +458,8 @@ fn waiters_and_renewals_stay_out_of_sight() {
         let snapshot = client.snapshot(client.timestamp().await.unwrap());
         let places = snapshot.scan(Scan::prefix(format!("{OWN}{QUEUE}"))).await;
         assert_eq!(client.lock_holder(&places.unwrap()[0].0).await, Ok(None));
+        let touched = client.begin().await.unwrap().touch(KEY, HOUR).await;
+        assert!(touched.unwrap_err().to_string().contains("is a lock"));
         for value in [None, Some("new"), Some("new"), None] {
             client
                 .renew_lock_with(KEY, token, HOUR, value)

@@ -1,5 +1,4 @@
-//! `strata kv import`: writes the rows of a file as batches of puts. In `strata txn import`, each
-//! batch is a transaction.
+//! `strata kv import` and `strata txn import`: write the rows of a file as batches of puts.
 //!
 //! 1. Without `--rows`, the format is detected from the first 64 KiB. The file is rejected if
 //!    its format (`detect`) or the meaning of its first rows (`suspects`) is ambiguous. CSV and TSV
@@ -46,6 +45,7 @@ use nix::sys::signal::Signal;
 use records::Records;
 use serde_json::json;
 use std::collections::BTreeSet;
+use strata_client::internal::is_unmarked_lock;
 use strata_client::{Error, TxnError};
 use table::Table;
 
@@ -287,9 +287,13 @@ impl Import<'_> {
             return Ok(rows.len() as u64);
         }
         let client = self.connection.txn();
-        let spared = locks::spared(client, rows).await?;
-        let written = rows.iter().filter(|(_, row)| !spared.contains(&row.key));
-        client.load_with_ttls(written.map(triple).collect()).await?;
+        let now = client.timestamp().await?;
+        let (locks, data): (Vec<_>, _) = rows
+            .iter()
+            .map(triple)
+            .partition(|(_, value, _)| is_unmarked_lock(value, now));
+        client.load_with_ttls(data).await?;
+        let spared = Vec::from_iter(locks.into_iter().map(|(key, ..)| key));
         if let Some(warning) = locks::warning(&spared) {
             self.bar.suspend(|| output::note(&warning));
         }

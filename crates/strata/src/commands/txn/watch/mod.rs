@@ -73,6 +73,7 @@ pub async fn run(global: &Global, space: Space<'_>, args: &WatchArgs) -> Outcome
                         .to_string(),
                 )?;
             }
+            lines.flush()?;
         }
         lines.push(&printer.line("resolved", now, Vec::new()).await?.to_string())?;
     }
