@@ -4,8 +4,10 @@
 //! [`member_page`], or apply [`check_cluster`] to the node's `/status`.
 
 use serde::de::DeserializeOwned;
+use std::sync::Arc;
 use std::time::Duration;
-use strata_client::Security;
+use strata_client::{Scheduler, Security};
+use strata_diagnosis::pages::region::RegionPage;
 use strata_diagnosis::pages::status::StatusPage;
 use strata_diagnosis::survey::{Obstacle, PageError};
 use strata_proto::refusal::OTHER_CLUSTER_HERE;
@@ -53,23 +55,41 @@ pub async fn json_page<T: DeserializeOwned>(
     }
 }
 
-/// Awaits `page`, a request to the advertised `address`, and checks that the node belongs to the
+/// Fetches a JSON page from the advertised `address`, and checks that the node belongs to the
 /// cluster. The check runs concurrently, so it adds no round trip.
 ///
 /// # Errors
-/// Same as `page`, [`json_page`] and [`check_cluster`].
-pub async fn member_page<T>(
+/// Same as [`json_page`] and [`check_cluster`].
+pub async fn member_page<T: DeserializeOwned>(
     cluster_id: Option<u64>,
     address: &str,
+    path: &str,
     time: Duration,
     security: Option<&Security>,
-    page: impl Future<Output = Result<T, PageError>>,
 ) -> Result<T, PageError> {
-    let (status, page) = tokio::join!(json_page(address, "/status", time, security), page);
+    let (status, page) = tokio::join!(
+        json_page(address, "/status", time, security),
+        json_page::<T>(address, path, time, security)
+    );
     if let Ok(status) = &status {
         check_cluster(status, cluster_id)?;
     }
     page.and_then(|page| status.and(Ok(page)))
+}
+
+/// Fetches the state of a region's replica from the store that advertises `address`.
+///
+/// # Errors
+/// Same as [`member_page`].
+pub async fn region_page(
+    scheduler: &Scheduler,
+    address: &str,
+    region_id: u64,
+    time: Duration,
+) -> Result<RegionPage, PageError> {
+    let path = format!("/debug/regions/{region_id}");
+    let security = scheduler.security().map(Arc::as_ref);
+    member_page(Some(scheduler.cluster_id()), address, &path, time, security).await
 }
 
 /// Checks a node's `/status`. A node with a new data directory passes, because it has no cluster yet.

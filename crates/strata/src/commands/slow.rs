@@ -95,13 +95,11 @@ pub async fn run(global: &Global, args: &SlowArgs) -> Outcome {
 async fn query(global: &Global) -> Result<Vec<Node>, Failure> {
     let security = connect::security(global)?;
     let security = security.as_deref();
-    let list =
-        async |address: &str| json_page::<SlowPage>(address, "/slow", PAGE_TIMEOUT, security).await;
     let listed = connect::listed_nodes(global).await?;
     let endpoints = listed.iter().map(async |address| {
         let (status, page) = tokio::join!(
             json_page::<StatusPage>(address, "/status", PAGE_TIMEOUT, security),
-            list(address)
+            json_page::<SlowPage>(address, "/slow", PAGE_TIMEOUT, security)
         );
         (address.clone(), status.unwrap_or_default(), page)
     });
@@ -147,7 +145,7 @@ async fn query(global: &Global) -> Result<Vec<Node>, Failure> {
         .into_iter()
         .map(async |(id, address): (u64, String)| Node {
             store_id: Some(id),
-            page: member_page(cluster_id, &address, PAGE_TIMEOUT, security, list(&address)).await,
+            page: member_page(cluster_id, &address, "/slow", PAGE_TIMEOUT, security).await,
             address,
         });
     nodes.extend(join_all(others).await);

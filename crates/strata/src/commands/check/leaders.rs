@@ -11,7 +11,7 @@
 //! responses do not reveal a restart.
 
 use super::plan::Plan;
-use crate::http_get::{http_get, member_page, parse};
+use crate::http_get::region_page;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -121,23 +121,18 @@ async fn poll(
     leaders: Arc<Mutex<Leaders>>,
     scheduler: Scheduler,
 ) {
-    let cluster_id = Some(scheduler.cluster_id());
-    let security = scheduler.security().map(Arc::as_ref);
     loop {
         for region_id in &regions {
-            let path = format!("/debug/regions/{region_id}");
-            let page = http_get(&address, &path, POLL_TIMEOUT, security);
-            let page = member_page(cluster_id, &address, POLL_TIMEOUT, security, page).await;
-            let response = page.ok().and_then(|(_, body)| parse_page(&body));
+            let page = region_page(&scheduler, &address, *region_id, POLL_TIMEOUT).await;
+            let response = page.ok().and_then(term_and_leader);
             leaders.lock().add(store_id, *region_id, response);
         }
         tokio::time::sleep(POLL).await;
     }
 }
 
-/// Parses the term and leader from a response. Returns `None` if there is no leader.
-fn parse_page(page: &str) -> Option<TermAndLeader> {
-    let page: RegionPage = parse(page).ok()?;
+/// Returns the term and leader that a page names, or `None` if there is no leader.
+fn term_and_leader(page: RegionPage) -> Option<TermAndLeader> {
     let leader = page.leader?;
     Some((page.term, (leader.store_id, leader.peer_id)))
 }
@@ -173,6 +168,7 @@ mod tests {
 
     #[test]
     fn parse_page_returns_term_and_leader_or_none() {
+        let parse_page = |body: &str| crate::http_get::parse(body).ok().and_then(term_and_leader);
         let page = r#"{"region_id":4,"term":7,"leader":{"peer_id":12,"store_id":2}}"#;
         assert_eq!(parse_page(page), Some((7, (2, 12))));
         for page in ["", "{}", r#"{"term":7,"leader":null}"#, "not found"] {

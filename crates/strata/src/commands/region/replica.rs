@@ -5,7 +5,7 @@
 
 use crate::args::Global;
 use crate::exit::Failure;
-use crate::http_get::{json_page, member_page};
+use crate::http_get::region_page;
 use crate::output;
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -35,15 +35,12 @@ pub async fn query_all(
     region: &RegionInfo,
 ) -> Result<Vec<Replica>, Failure> {
     let time = PAGE_TIMEOUT.min(Duration::from_secs_f64(global.timeout));
-    let security = scheduler.security().map(|security| &**security);
     let mut replicas = Vec::new();
     for peer in &region.region.peers {
         let address = scheduler.store(peer.store_id).await?.address;
-        let path = format!("/debug/regions/{}", region.region.id);
         // Ignore the error. A store whose name cannot be resolved is reported in the result.
         let _ = crate::connect::wait_for_resolver(global, std::slice::from_ref(&address)).await;
-        let page = json_page(&address, &path, time, security);
-        let state = member_page(Some(scheduler.cluster_id()), &address, time, security, page).await;
+        let state = region_page(scheduler, &address, region.region.id, time).await;
         replicas.push(Replica {
             peer: *peer,
             address,

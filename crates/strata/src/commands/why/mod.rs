@@ -11,7 +11,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use strata_client::{RawClient, RegionInfo, Security};
 use strata_diagnosis::findings::{Kind, Remedy};
-use strata_diagnosis::pages::region::{RegionPage, SampledCall, SampledWrite};
+use strata_diagnosis::pages::region::{SampledCall, SampledWrite};
 use strata_diagnosis::pages::why::FindingEntry;
 use strata_diagnosis::survey::{Diagnosis, Obstacle};
 use strata_proto::stratapb::SchedulingResponse;
@@ -23,7 +23,7 @@ use crate::commands::scheduling;
 use crate::connect::{self, connect};
 use crate::diagnosis;
 use crate::exit::{Context, Failure, Outcome};
-use crate::http_get::{json_page, member_page};
+use crate::http_get::region_page;
 use crate::{output, text};
 
 /// Timeout for fetching a page. It is short because nodes serve their pages from memory.
@@ -200,12 +200,8 @@ async fn of_key(global: &Global, key: &[u8], args: &WhyArgs) -> Outcome {
         )));
     };
     let address = client.scheduler().store(leader.store_id).await?.address;
-    let security = client.scheduler().security().map(Arc::as_ref);
     connect::wait_for_resolver(global, std::slice::from_ref(&address)).await?;
-    let path = format!("/debug/regions/{}", region.region.id);
-    let page = json_page(&address, &path, PAGE_TIMEOUT, security);
-    let cluster_id = Some(client.scheduler().cluster_id());
-    let state: RegionPage = member_page(cluster_id, &address, PAGE_TIMEOUT, security, page)
+    let state = region_page(client.scheduler(), &address, region.region.id, PAGE_TIMEOUT)
         .await
         .context(format!("node {} at {address}", leader.store_id))?;
     let samples = state.write_samples;
