@@ -131,16 +131,20 @@ pub async fn print_ttl(
     match ttl {
         Some(0) => output::print(global.format, &json, || "no expiry".into()),
         Some(seconds) => output::print(global.format, &json, || seconds.to_string()),
-        None if global.format == Format::Json => {
-            output::print(global.format, &json, String::new)?;
-            Err(Failure::Silent(1))
-        }
         None => {
-            connection
-                .hint_if_absent(key, Err(absent(key, space.hex)))
-                .await
+            let outcome = answer_no(global, &json, absent(key, space.hex));
+            connection.hint_if_absent(key, outcome).await
         }
     }
+}
+
+/// Ends a command with a negative result. With `--format json`, prints `json` instead of `failure`'s line.
+pub fn answer_no(global: &Global, json: &serde_json::Value, failure: Failure) -> Outcome {
+    if global.format == Format::Text {
+        return Err(failure);
+    }
+    output::print(global.format, json, String::new)?;
+    Err(Failure::Silent(1))
 }
 
 /// Formats the result of a get as JSON.
@@ -158,16 +162,12 @@ pub fn print_value(
     hex: bool,
     exact_flags: &str,
 ) -> Outcome {
-    if global.format == Format::Json {
-        let line = value_json(key, value.as_ref(), hex);
-        output::print(global.format, &line, String::new)?;
-        return if value.is_some() {
-            Ok(())
-        } else {
-            Err(Failure::Silent(1))
-        };
-    }
     match value {
+        Some(value) if global.format == Format::Json => output::print(
+            global.format,
+            &value_json(key, Some(&value), hex),
+            String::new,
+        ),
         Some(value) if hex => output::write_out(format!("{}\n", hex::encode(&value)).as_bytes()),
         Some(value) => {
             let mut line = value.to_vec();
@@ -180,7 +180,7 @@ pub fn print_value(
             }
             Ok(())
         }
-        None => Err(absent(key, hex)),
+        None => answer_no(global, &value_json(key, None, hex), absent(key, hex)),
     }
 }
 
@@ -249,17 +249,14 @@ async fn cas(
     if swapped.succeeded {
         return output::print(global.format, &line, || "ok".into());
     }
-    if global.format == Format::Json {
-        output::print(global.format, &line, String::new)?;
-        return Err(Failure::Silent(1));
-    }
-    Err(Failure::No(match previous {
+    let reason = match previous {
         Some(value) => format!(
             "not written: the current value is {}",
             text::show(value, hex)
         ),
         None => "not written: the key does not exist".into(),
-    }))
+    };
+    answer_no(global, &line, Failure::No(reason))
 }
 
 /// Reports a successful write.

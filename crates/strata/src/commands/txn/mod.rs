@@ -7,7 +7,7 @@ pub mod script;
 mod show;
 mod watch;
 
-use crate::args::{Api, Format, Global, Prefix, TxnArgs, TxnCommand};
+use crate::args::{Api, Global, Prefix, TxnArgs, TxnCommand};
 use crate::commands::kv;
 use crate::commands::kv::space::Space;
 use crate::commands::kv::{export, import, range};
@@ -300,19 +300,16 @@ async fn execute(
 }
 
 fn report_failed_check(global: &Global, key: &[u8], value: Option<&Bytes>, hex: bool) -> Outcome {
-    if global.format == Format::Json {
-        let line = json!({ "ok": false, "failed": kv::value_json(key, value, hex) });
-        output::print(global.format, &line, String::new)?;
-        return Err(Failure::Silent(1));
-    }
+    let json = json!({ "ok": false, "failed": kv::value_json(key, value, hex) });
     let key = text::show(key, hex);
-    Err(Failure::No(match value {
+    let reason = match value {
         Some(value) => format!(
             "not written: the value of {key} is {}",
             text::show(value, hex)
         ),
         None => format!("not written: {key} does not exist"),
-    }))
+    };
+    kv::answer_no(global, &json, Failure::No(reason))
 }
 
 fn print_row(global: &Global, row: &Row, hex: bool) -> Outcome {
