@@ -39,6 +39,17 @@ impl<T, E: Display> Context<T> for Result<T, E> {
     }
 }
 
+/// Returns the result of a call, with `missing` as the failure if its subject does not exist.
+///
+/// # Errors
+/// The call has failed.
+pub fn or_missing<T>(result: strata_client::Result<T>, missing: Failure) -> Result<T, Failure> {
+    result.map_err(|error| match error {
+        strata_client::Error::NotFound(_) => missing,
+        error => error.into(),
+    })
+}
+
 impl From<strata_client::Error> for Failure {
     fn from(error: strata_client::Error) -> Self {
         match error {

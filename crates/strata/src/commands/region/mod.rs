@@ -9,7 +9,7 @@ pub mod verify;
 
 use crate::args::{Global, RegionCommand};
 use crate::connect::connect;
-use crate::exit::{Failure, Outcome};
+use crate::exit::{Failure, Outcome, or_missing};
 use crate::{figures, output, text};
 use listing::Listing;
 use replica::Replica;
@@ -36,11 +36,11 @@ pub async fn run(global: &Global, command: RegionCommand) -> Outcome {
             let usage = figures::query(global, &client.admin()).await;
             print(global, &Listing::new(usage), &regions)
         }
-        RegionCommand::Show { id } => match client.scheduler().region_by_id(id).await {
-            Ok(region) => show(global, &client, &region).await,
-            Err(strata_client::Error::NotFound(_)) => Err(Failure::No(missing(id))),
-            Err(error) => Err(error.into()),
-        },
+        RegionCommand::Show { id } => {
+            let found = client.scheduler().region_by_id(id).await;
+            let region = or_missing(found, Failure::No(missing(id)))?;
+            show(global, &client, &region).await
+        }
         RegionCommand::Find { keyspace, txn, .. } => {
             find(global, &client, &keys[0], keyspace.as_deref(), txn).await
         }
@@ -61,12 +61,8 @@ pub async fn run(global: &Global, command: RegionCommand) -> Outcome {
             move_peer::run(global, client.admin(), id, Some(from), Some(to)).await
         }
         RegionCommand::TransferLeader { id, to } => {
-            match client.admin().transfer_leader(id, to).await {
-                Err(strata_client::Error::NotFound(_)) => {
-                    return Err(Failure::error(missing(id)));
-                }
-                moved => moved?,
-            }
+            let moved = client.admin().transfer_leader(id, to).await;
+            or_missing(moved, Failure::error(missing(id)))?;
             let json = json!({ "region_id": id, "leader_store_id": to });
             output::print(global.format, &json, || {
                 format!("region {id} is led by store {to}")

@@ -6,7 +6,7 @@ use strata_keys::{may_be_boundary, memcomparable};
 
 use super::{look_up, missing, print, routing_key};
 use crate::args::Global;
-use crate::exit::{Failure, Outcome};
+use crate::exit::{Failure, Outcome, or_missing};
 
 pub async fn run(
     global: &Global,
@@ -28,10 +28,7 @@ pub async fn run(
         let encoded = encode_unless(&keys, memcomparable::is_encoding);
         result = admin.split_region(id, &encoded).await;
     }
-    let parts = match result {
-        Err(Error::NotFound(_)) => return Err(Failure::error(missing(id))),
-        parts => parts?,
-    };
+    let parts = or_missing(result, Failure::error(missing(id)))?;
     // Show no leaders, because the new regions have not elected any yet.
     let parts = parts.into_iter().map(|region| RegionInfo {
         region,

@@ -6,7 +6,7 @@ use crate::args::{Global, StoreCommand};
 use crate::commands::scheduling::stuck;
 use crate::commands::status::{Observed, store_json, store_table};
 use crate::connect::connect;
-use crate::exit::{Failure, Outcome};
+use crate::exit::{Failure, Outcome, or_missing};
 use crate::{figures, output};
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -55,10 +55,7 @@ pub async fn run(global: &Global, command: StoreCommand) -> Outcome {
             } else {
                 Change::Drain(id)
             };
-            match admin.change_cluster(change).await {
-                Err(strata_client::Error::NotFound(_)) => return Err(Failure::No(missing(id))),
-                changed => changed?,
-            }
+            or_missing(admin.change_cluster(change).await, Failure::No(missing(id)))?;
             let (state, advice) = if cancel {
                 ("kept", "")
             } else if no_wait {
@@ -85,10 +82,7 @@ pub async fn run(global: &Global, command: StoreCommand) -> Outcome {
             })
         }
         StoreCommand::Forget { id } => {
-            match admin.forget_store(id).await {
-                Err(strata_client::Error::NotFound(_)) => return Err(Failure::No(missing(id))),
-                forgotten => forgotten?,
-            }
+            or_missing(admin.forget_store(id).await, Failure::No(missing(id)))?;
             let json = json!({ "store_id": id, "left_out": true });
             output::print(global.format, &json, || {
                 format!("store {id} is permanently removed")

@@ -1,7 +1,7 @@
 //! `strata store verify`: asks a store to verify its data files immediately.
 
 use crate::args::Global;
-use crate::exit::{Failure, Outcome};
+use crate::exit::{Failure, Outcome, or_missing};
 use crate::{output, progress};
 use serde_json::json;
 use strata_client::Admin;
@@ -15,14 +15,9 @@ pub async fn run(global: &Global, admin: &Admin, id: u64) -> Outcome {
     });
     let verified = verified.await;
     bar.inspect(|bar| bar.finish_and_clear());
-    let found = match verified {
-        // Report an unknown store with exit code 3, so that exit code 1 always means damaged files.
-        // The other `store` subcommands use exit code 1 for an unknown store.
-        Err(strata_client::Error::NotFound(_)) => {
-            Err(Failure::error(crate::commands::store::missing(id)))
-        }
-        verified => verified.map_err(Failure::from),
-    }?;
+    // Report an unknown store with exit code 3, so that exit code 1 always means damaged files.
+    // The other `store` subcommands use exit code 1 for an unknown store.
+    let found = or_missing(verified, Failure::error(super::missing(id)))?;
     let damage = Some(&found.damage).filter(|damage| !damage.is_empty());
     let json = json!({
         "store_id": id,
