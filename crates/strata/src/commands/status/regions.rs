@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use strata_client::{RawClient, Refusal, TxnError};
-use strata_proto::stratapb::{RegionCounts, StatusResponse};
+use strata_client::{RawClient, Refusal};
+use strata_proto::stratapb::StatusResponse;
 
 use super::store_id;
 use crate::exit::Failure;
@@ -38,8 +38,8 @@ impl Regions {
         client: &RawClient,
         status: &StatusResponse,
     ) -> Result<Self, Failure> {
-        let counts = status.regions;
-        let totals = |counts: RegionCounts| {
+        let counts = status.regions.unwrap_or_default();
+        let totals = || {
             let leading = status.stores.iter().filter(|store| store.leader_count > 0);
             let leaders = leading.filter_map(|store| Some((store_id(store)?, store.leader_count)));
             Regions {
@@ -49,14 +49,13 @@ impl Regions {
                 has_stale_leaders: counts.leaderless > 0,
             }
         };
-        if let Some(counts) = counts.filter(|all| all.leaderless == 0 || all.regions > LISTED_MAX) {
-            return Ok(totals(counts));
+        if counts.leaderless == 0 || counts.regions > LISTED_MAX {
+            return Ok(totals());
         }
-        let is_denied = |error| TxnError::from(error).refusal() == Some(Refusal::Denied);
-        let regions = match (client.scheduler().all_regions().await, counts) {
+        let regions = match client.scheduler().all_regions().await {
             // A viewer may not list regions.
-            (Err(error), Some(counts)) if is_denied(error.clone()) => return Ok(totals(counts)),
-            (regions, _) => regions?,
+            Err(error) if error.refusal() == Some(Refusal::Denied) => return Ok(totals()),
+            regions => regions?,
         };
         let mut leaders_by_store = BTreeMap::<u64, u64>::new();
         for leader in regions.iter().filter_map(|info| info.leader.as_ref()) {
