@@ -5,6 +5,7 @@ use crate::connect::connect;
 use crate::exit::Outcome;
 use crate::output;
 use serde_json::{Value, json};
+use strata_client::Admin;
 use strata_proto::stratapb::change_cluster_request::Change;
 use strata_proto::stratapb::{
     OperatorStatus, SchedulingResponse, SnapshotShortage, StatusResponse, Version1Use,
@@ -14,11 +15,20 @@ use strata_proto::stratapb::{
 const NO_ZONE: &str = "none";
 
 pub async fn cluster(global: &Global, command: ClusterCommand) -> Outcome {
+    let admin = connect(global).await?.admin();
     match command {
-        ClusterCommand::Get { name } => get(global, name.as_deref()).await,
-        ClusterCommand::Set(Setting::Replicas { count }) => set_replicas(global, count).await,
+        ClusterCommand::Get { name } => get(global, &admin, name.as_deref()).await,
+        ClusterCommand::Set(Setting::Replicas { count }) => {
+            admin.change_cluster(Change::Replicas(count as u32)).await?;
+            output::print(global.format, &json!({ "replicas": count }), || {
+                format!(
+                    "each region gets {}: `strata operator list` shows the progress",
+                    output::count(count, "replica")
+                )
+            })
+        }
         ClusterCommand::Set(Setting::Merge { state }) => {
-            let (admin, is_on) = (connect(global).await?.admin(), state == "on");
+            let is_on = state == "on";
             admin.change_cluster(Change::Merges(is_on)).await?;
             output::print(global.format, &json!({ "merge": is_on }), || {
                 format!("automatic merging is {state}")
@@ -31,11 +41,7 @@ pub async fn cluster(global: &Global, command: ClusterCommand) -> Outcome {
                     .filter(|_| zones != NO_ZONE)
                     .map(str::to_owned),
             );
-            connect(global)
-                .await?
-                .admin()
-                .set_leader_zones(&zones)
-                .await?;
+            admin.set_leader_zones(&zones).await?;
             output::print(
                 global.format,
                 &json!({ "leader_zone": zones }),
@@ -49,7 +55,7 @@ pub async fn cluster(global: &Global, command: ClusterCommand) -> Outcome {
         }
         ClusterCommand::Set(Setting::HttpApi { state }) => {
             let is_on = state == "on";
-            let unconfirmed = connect(global).await?.admin().set_http_api(is_on).await?;
+            let unconfirmed = admin.set_http_api(is_on).await?;
             for id in &unconfirmed {
                 output::note(&format!(
                     "warning: store {id} has not confirmed the change, and adopts it when it reconnects"
@@ -59,7 +65,7 @@ pub async fn cluster(global: &Global, command: ClusterCommand) -> Outcome {
             output::print(global.format, &json, || format!("the HTTP API is {state}"))
         }
         ClusterCommand::Set(Setting::ApiV1 { mode }) => {
-            connect(global).await?.admin().set_api_v1(mode).await?;
+            admin.set_api_v1(mode).await?;
             let name = api_v1_name(mode);
             output::print(global.format, &json!({ "api_v1": name }), || {
                 format!("API v1 is {name}")
@@ -68,8 +74,7 @@ pub async fn cluster(global: &Global, command: ClusterCommand) -> Outcome {
     }
 }
 
-async fn get(global: &Global, only: Option<&str>) -> Outcome {
-    let admin = connect(global).await?.admin();
+async fn get(global: &Global, admin: &Admin, only: Option<&str>) -> Outcome {
     let list = admin.scheduling().await?.stores.unwrap_or_default();
     let api_v1 = api_v1_name(admin.status().await?.api_v1());
     let on_or_off = |is_on: bool| if is_on { "on" } else { "off" }.to_owned();
@@ -106,20 +111,6 @@ pub fn api_v1_name(api_v1: Version1Use) -> &'static str {
         Version1Use::Raw => "raw",
         Version1Use::Transactional => "transactional",
     }
-}
-
-async fn set_replicas(global: &Global, count: u64) -> Outcome {
-    connect(global)
-        .await?
-        .admin()
-        .change_cluster(Change::Replicas(count as u32))
-        .await?;
-    output::print(global.format, &json!({ "replicas": count }), || {
-        format!(
-            "each region gets {}: `strata operator list` shows the progress",
-            output::count(count, "replica")
-        )
-    })
 }
 
 pub async fn operator(global: &Global, command: OperatorCommand) -> Outcome {
