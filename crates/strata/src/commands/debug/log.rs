@@ -5,9 +5,9 @@ use crate::args::Global;
 use crate::exit::Outcome;
 use crate::{output, text};
 use bytes::Bytes;
-use prost::Message;
+use prost::{DecodeError, Message};
 use serde_json::{Value, json};
-use strata_proto::eraftpb::{ConfChange, ConfChangeV2, Entry, EntryType};
+use strata_proto::eraftpb::{ConfChange, ConfChangeType, ConfChangeV2, Entry, EntryType};
 use strata_proto::stratapb::data_command::Body;
 use strata_proto::stratapb::{DataCommand, EntryCommand};
 use strata_storage::{Cf, ReadView, keys};
@@ -42,7 +42,7 @@ fn print_entry(global: &Global, index: u64, stored: &[u8], hex: bool) -> Outcome
         let line = json!({ "index": index, "damaged": true });
         return output::print(global.format, &line, || format!("{index}  damaged"));
     };
-    let (kind, content) = content(&entry, hex);
+    let (kind, content) = content(&entry, hex).unwrap_or(("damaged", Value::Null));
     let mut line = json!({
         "index": entry.index,
         "term": entry.term,
@@ -74,11 +74,12 @@ fn print_entry(global: &Global, index: u64, stored: &[u8], hex: bool) -> Outcome
 }
 
 /// Returns the kind of an entry, and its commands or membership changes.
-fn content(entry: &Entry, hex: bool) -> (&'static str, Value) {
-    match entry.entry_type() {
+fn content(entry: &Entry, hex: bool) -> Result<(&'static str, Value), DecodeError> {
+    Ok(match entry.entry_type() {
         EntryType::EntryNormal if entry.data.is_empty() => ("empty", Value::Null),
-        EntryType::EntryNormal => match EntryCommand::decode(entry.data.clone()) {
-            Ok(command) => match &command.admin {
+        EntryType::EntryNormal => {
+            let command = EntryCommand::decode(entry.data.clone())?;
+            match &command.admin {
                 Some(admin) => ("admin", json!(format!("{:?}", admin.cmd_type()))),
                 None if command.commands.is_empty() => {
                     ("clock", json!({ "clock_ms": command.leader_clock_ms }))
@@ -87,29 +88,27 @@ fn content(entry: &Entry, hex: bool) -> (&'static str, Value) {
                     let commands = command.commands.iter();
                     ("data", commands.map(|command| data(command, hex)).collect())
                 }
-            },
-            Err(_) => ("damaged", Value::Null),
-        },
-        EntryType::EntryConfChange => match ConfChange::decode(entry.data.clone()) {
-            Ok(change) => {
-                let kind = format!("{:?}", change.change_type());
-                (
-                    "conf change",
-                    json!([{ "does": kind, "peer_id": change.node_id }]),
-                )
             }
-            Err(_) => ("damaged", Value::Null),
-        },
-        EntryType::EntryConfChangeV2 => match ConfChangeV2::decode(entry.data.clone()) {
-            Ok(change) => {
-                let changes = change.changes.iter().map(|one| {
-                    json!({ "does": format!("{:?}", one.change_type()), "peer_id": one.node_id })
-                });
-                ("conf change", changes.collect())
-            }
-            Err(_) => ("damaged", Value::Null),
-        },
-    }
+        }
+        EntryType::EntryConfChange => {
+            let one = ConfChange::decode(entry.data.clone())?;
+            (
+                "conf change",
+                json!([peer_change(one.change_type(), one.node_id)]),
+            )
+        }
+        EntryType::EntryConfChangeV2 => {
+            let changes = ConfChangeV2::decode(entry.data.clone())?.changes;
+            let changes = changes
+                .iter()
+                .map(|one| peer_change(one.change_type(), one.node_id));
+            ("conf change", changes.collect())
+        }
+    })
+}
+
+fn peer_change(kind: ConfChangeType, peer_id: u64) -> Value {
+    json!({ "does": format!("{kind:?}"), "peer_id": peer_id })
 }
 
 fn data(command: &DataCommand, hex: bool) -> Value {
