@@ -9,7 +9,7 @@
 //! directly to that stream, and the `output` module prints no summaries or notes there.
 
 use std::fs::{self, File, Metadata, Permissions};
-use std::io::{self, ErrorKind};
+use std::io::{self, ErrorKind, Write};
 use std::os::fd::AsFd;
 use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
@@ -86,6 +86,19 @@ fn stream_at(path: &Path) -> Option<Stream> {
     [Stream::Stdout, Stream::Stderr]
         .into_iter()
         .find(|stream| stream.is_at(path))
+}
+
+/// Replaces a small state file through `PATH.tmp`, so that a crash never leaves a part of it. The
+/// caller syncs the directory.
+///
+/// # Errors
+/// If the directory is not writable.
+pub fn replace(path: &Path, text: &str) -> io::Result<()> {
+    let temporary = path.with_added_extension("tmp");
+    let mut file = File::create(&temporary)?;
+    file.write_all(text.as_bytes())?;
+    file.sync_all()?;
+    fs::rename(&temporary, path)
 }
 
 /// Like [`File::create`], but if `path` refers to stdout or stderr, reserves that stream instead.
@@ -249,7 +262,6 @@ pub fn sync_directory_of(path: &Path) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use std::io::Write;
     use std::os::unix::fs::{chown, symlink};
     use std::process::Command;
 

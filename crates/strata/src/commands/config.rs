@@ -25,18 +25,22 @@ pub fn run(global: &Global, command: &ConfigCommand) -> Outcome {
     }
 }
 
-/// Returns why a node could not load its certificates. That is no error, because the settings may be
-/// meant for another machine.
-fn unusable_certificates(config: &Config) -> Option<String> {
-    let paths = Some(&config.security).filter(|paths| !paths.ca_path.is_empty())?;
-    let files = CertificateFiles {
+/// Returns the certificate files that the settings name, if they turn TLS on.
+pub fn certificate_files(config: &Config) -> Option<CertificateFiles> {
+    let paths = &config.security;
+    (!paths.ca_path.is_empty()).then(|| CertificateFiles {
         ca: (&paths.ca_path).into(),
         certificate: (&paths.cert_path).into(),
         key: (&paths.key_path).into(),
-    };
+    })
+}
+
+/// Returns why a node could not load its certificates. That is no error, because the settings may be
+/// meant for another machine.
+fn unusable_certificates(config: &Config) -> Option<String> {
     Some(format!(
         "a node would not start on this machine: {}",
-        Security::read(files).err()?
+        Security::read(certificate_files(config)?).err()?
     ))
 }
 

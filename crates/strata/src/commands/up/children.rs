@@ -84,10 +84,7 @@ impl Children {
             match start_node(dir, id, address, addresses, settings, memory) {
                 Ok(node) => children.nodes.push(node),
                 Err(error) => {
-                    children.signal(Signal::SIGKILL);
-                    for node in &mut children.nodes {
-                        let _ = node.process.wait();
-                    }
+                    children.kill();
                     return Err(error);
                 }
             }
@@ -156,21 +153,22 @@ impl Children {
             }
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
-        let late: Vec<String> = self
-            .nodes
-            .iter()
-            .filter(|node| !node.ended)
-            .map(|node| node.id.to_string())
-            .collect();
+        let late = self.nodes.iter().filter(|node| !node.ended);
+        let late = Vec::from_iter(late.map(|node| node.id));
+        self.kill();
+        Err(Failure::error(format!(
+            "nodes {} did not stop within {} s and were killed; acknowledged writes are on disk",
+            crate::output::ids(&late, ", "),
+            grace.as_secs()
+        )))
+    }
+
+    /// Kills the nodes that still run, and waits for them.
+    fn kill(&mut self) {
         self.signal(Signal::SIGKILL);
         for node in &mut self.nodes {
             let _ = node.process.wait();
         }
-        Err(Failure::error(format!(
-            "nodes {} did not stop within {} s and were killed; acknowledged writes are on disk",
-            late.join(", "),
-            grace.as_secs()
-        )))
     }
 
     fn signal(&self, signal: Signal) {

@@ -9,7 +9,7 @@ use crate::exit::{Context, Failure};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::fs::File;
-use std::io::{Read, Write};
+use std::io::Read;
 use std::path::{Path, PathBuf};
 use strata_storage::members::{is_unused, read_ident};
 
@@ -237,15 +237,10 @@ fn random_token() -> Result<String, Failure> {
     Ok(hex::encode(bytes))
 }
 
-/// Writes the record to a temporary file, then syncs and renames that file, so that a crash never
-/// leaves a partial record.
+/// Writes the record, so that a crash never leaves a part of it.
 fn write(dir: &Path, record: &Record) -> std::io::Result<()> {
     std::fs::create_dir_all(dir)?;
-    let temporary = dir.join(format!("{FILE}.new"));
-    let mut file = File::create(&temporary)?;
-    file.write_all(serde_json::to_string_pretty(record)?.as_bytes())?;
-    file.sync_all()?;
-    std::fs::rename(&temporary, dir.join(FILE))?;
+    crate::output_file::replace(&dir.join(FILE), &serde_json::to_string_pretty(record)?)?;
     File::open(dir)?.sync_all()
 }
 

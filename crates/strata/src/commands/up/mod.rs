@@ -23,7 +23,7 @@ use std::io::Write;
 use std::net::TcpListener;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use strata_client::{CertificateFiles, Options, RawClient, Security};
+use strata_client::{Options, RawClient, Security};
 use strata_server::config::Config;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -55,14 +55,8 @@ pub fn run(global: &Global, args: UpArgs) -> Outcome {
     let secured = if args.tls {
         certificates::in_dir(&args.data_dir)?
     } else {
-        let security = config.security;
-        let configured = (!security.ca_path.is_empty()).then(|| CertificateFiles {
-            ca: security.ca_path.into(),
-            certificate: security.cert_path.into(),
-            key: security.key_path.into(),
-        });
         crate::connect::certificates(global)?
-            .or(configured)
+            .or(super::config::certificate_files(&config))
             .map(Certificates::shared)
     };
     let settings = Settings {

@@ -4,8 +4,7 @@ use super::input::Position;
 use crate::exit::{Failure, Outcome};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use std::fs::File;
-use std::io::{self, Write};
+use std::io;
 use std::path::PathBuf;
 
 /// The part of the input that has been written.
@@ -60,11 +59,7 @@ impl Checkpoint {
     /// # Errors
     /// If the directory is not writable.
     pub fn write(&self, written: &Written) -> io::Result<()> {
-        let temporary = self.path.with_extension("strata-import.tmp");
-        let mut file = File::create(&temporary)?;
-        file.write_all(format!("{}\n", json!(written)).as_bytes())?;
-        file.sync_all()?;
-        std::fs::rename(&temporary, &self.path)?;
+        crate::output_file::replace(&self.path, &format!("{}\n", json!(written)))?;
         crate::output_file::sync_directory_of(&self.path)
     }
 
