@@ -81,7 +81,7 @@ fn calls(rate: u64, length: Duration) -> u64 {
 /// Returns the time from the start until a call is due.
 fn due_after(rate: u64, number: u64) -> Duration {
     let nanoseconds = u128::from(number) * NANOSECONDS / u128::from(rate);
-    Duration::from_nanos(u64::try_from(nanoseconds).unwrap_or(u64::MAX))
+    Duration::from_nanos_u128(nanoseconds)
 }
 
 #[cfg(test)]

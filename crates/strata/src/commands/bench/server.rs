@@ -133,7 +133,7 @@ impl Target for Server {
     async fn get(&self, key: &Bytes) -> CallResult<Option<Bytes>> {
         Ok(match self {
             Server::Raw(client) => client.get(key).await?,
-            Server::Txn(txn) => Box::pin(txn.get(key)).await?,
+            Server::Txn(txn) => Box::pin(txn.snapshot.get(key)).await?,
         })
     }
 

@@ -43,10 +43,6 @@ impl Transactions {
         Ok(())
     }
 
-    pub async fn get(&self, key: &[u8]) -> TxnResult<Option<Bytes>> {
-        self.snapshot.get(key).await
-    }
-
     /// Writes pairs in one transaction.
     pub async fn put(&self, pairs: Vec<(Bytes, Bytes)>) -> TxnResult<()> {
         let written = self.client.run(async move |txn| {

@@ -274,12 +274,9 @@ fn write_csv(row: &Row, hex: bool) -> Result<String, String> {
     let mut writer = csv::WriterBuilder::new()
         .buffer_capacity(capacity)
         .from_writer(Vec::new());
-    // Writing the record and flushing it cannot fail, because the output is in memory.
-    let written = writer
-        .write_record(&cells)
-        .map_err(|error| error.to_string());
-    let line = written.and_then(|()| writer.into_inner().map_err(|error| error.to_string()))?;
-    String::from_utf8(line).map_err(|error| error.to_string())
+    writer.write_record(&cells).expect("memory is writable");
+    let line = writer.into_inner().expect("memory is writable");
+    Ok(String::from_utf8_lossy_owned(line))
 }
 
 #[cfg(test)]

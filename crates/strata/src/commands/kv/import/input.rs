@@ -2,7 +2,7 @@
 //! input are called the head, and can be inspected before any rows are read. A later run can resume
 //! from a saved position.
 
-use crate::exit::{Failure, Outcome};
+use crate::exit::{Context, Failure, Outcome};
 use crate::progress;
 use encoding_rs::{Decoder, DecoderResult, Encoding};
 use indicatif::ProgressBar;
@@ -81,9 +81,9 @@ impl Input {
         if name == "-" {
             return Self::new(name, Box::new(io::stdin()), None, encoding);
         }
-        let cannot = |error: io::Error| Failure::error(format!("cannot read {name}: {error}"));
-        let file = File::open(name).map_err(cannot)?;
-        let metadata = file.metadata().map_err(cannot)?;
+        let cannot = format!("cannot read {name}");
+        let file = File::open(name).context(&cannot)?;
+        let metadata = file.metadata().context(&cannot)?;
         let total = metadata.is_file().then_some(metadata.len());
         Self::new(name, Box::new(file), total, encoding)
     }
@@ -94,8 +94,8 @@ impl Input {
         bytes_total: Option<u64>,
         encoding: Option<&'static Encoding>,
     ) -> Result<Self, Failure> {
-        let cannot = |error: io::Error| Failure::error(format!("cannot read {name}: {error}"));
-        let head = read_part(&mut from).map_err(cannot)?;
+        let cannot = format!("cannot read {name}");
+        let head = read_part(&mut from).context(&cannot)?;
         for (offset, signature, kind) in SIGNATURES {
             if head.get(offset..offset + signature.len()) == Some(signature) {
                 return Err(Failure::error(format!("{name}: it is {kind}")));
@@ -107,7 +107,7 @@ impl Input {
         let marked = marked.filter(|marked| *marked != encoding_rs::UTF_8 && head.contains(&0));
         let mut decoder = encoding.or(marked).map(Encoding::new_decoder);
         let is_short = head.len() < PART_BYTES;
-        let head = decode(&mut decoder, head).map_err(cannot)?;
+        let head = decode(&mut decoder, head).context(&cannot)?;
         Ok(Input {
             from: (!is_short).then_some(from),
             decoder,
