@@ -40,14 +40,16 @@ pub(super) struct Source {
 
 /// An archive that is ready to be written to the cluster. A file has been verified completely, but
 /// a stream can be verified only while it is restored.
-pub(super) enum Verified {
-    File(Box<Index>, File),
-    Stream(Box<Reader<Box<dyn Read + Send>>>, Sums),
+pub(super) struct Verified {
+    source: Source,
+    /// The totals of the blocks that have been read.
+    sums: Sums,
+    index: Index,
 }
 
-pub(super) struct Index {
-    summary: Summary,
-    sums: Sums,
+/// What the verification has found in a file. It is empty for a stream.
+#[derive(Default)]
+struct Index {
     /// The blocks of each region that pre-splitting will create in the target. Each block is given
     /// as `(block number, file offset)`.
     regions: Vec<Vec<(u64, u64)>>,
@@ -91,43 +93,42 @@ impl Source {
     /// Verifies and indexes a file. A stream is returned unverified, because it can be read only
     /// once. Keys that have expired by `start_ms` will not be restored, nor will those outside `part`.
     pub(super) async fn verify(
-        self,
+        mut self,
         part: Part,
         start_ms: u64,
         progress: Arc<dyn Progress>,
     ) -> Result<Verified> {
-        let (mut reader, mut sums) = (self.reader, Sums::new(start_ms));
-        let Some(file) = self.file else {
-            return Ok(Verified::Stream(Box::new(reader), sums));
-        };
+        let (mut sums, mut index) = (Sums::new(start_ms), Index::default());
+        if self.file.is_none() {
+            return Ok(Verified {
+                source: self,
+                sums,
+                index,
+            });
+        }
         progress.begin(Stage::Verifying, None);
         let verify = move || {
             let mut chooser = Boundaries::new(&part.header, start_ms);
-            let (mut regions, mut boundaries, mut bytes) =
-                (vec![Vec::new()], Vec::new(), Vec::new());
-            let (mut offset, mut keyspace_ids) = (reader.offset(), BTreeSet::new());
-            while let Some(mut block) = reader.next_block()? {
+            let mut offset = self.reader.offset();
+            index.regions.push(Vec::new());
+            while let Some(mut block) = self.reader.next_block()? {
                 progress.advance(block.bytes());
                 sums.locks += part.adapt(&mut block, start_ms);
                 if let Some(boundary) = chooser.before(&block) {
-                    boundaries.push(boundary);
-                    regions.push(Vec::new());
+                    index.boundaries.push(boundary);
+                    index.regions.push(Vec::new());
                 }
-                regions[boundaries.len()].push((block.number, offset));
-                offset = reader.offset();
+                index.regions[index.boundaries.len()].push((block.number, offset));
+                offset = self.reader.offset();
                 sums.add(block.space, &block.pairs);
-                keyspace_ids.extend(block.keyspace_ids());
-                bytes.push(block.bytes());
+                index.keyspace_ids.extend(block.keyspace_ids());
+                index.bytes.push(block.bytes());
             }
-            let index = Index {
-                summary: reader.summary(),
+            Ok(Verified {
+                source: self,
                 sums,
-                regions,
-                boundaries,
-                bytes,
-                keyspace_ids,
-            };
-            Ok(Verified::File(Box::new(index), file))
+                index,
+            })
         };
         join(tokio::task::spawn_blocking(verify)).await
     }
@@ -135,26 +136,17 @@ impl Source {
 
 impl Verified {
     pub(super) fn total_bytes(&self) -> Option<u64> {
-        match self {
-            Verified::File(index, _) => Some(index.sums.total().bytes),
-            Verified::Stream(..) => None,
-        }
+        self.source.file.is_some().then(|| self.sums.total().bytes)
     }
 
     /// Returns the keyspace IDs under which the archive has data. For a stream, the result is
     /// empty, because its blocks have not been read yet.
-    pub(super) fn keyspace_ids(&self) -> Vec<u32> {
-        match self {
-            Verified::File(index, _) => index.keyspace_ids.iter().copied().collect(),
-            Verified::Stream(..) => Vec::new(),
-        }
+    pub(super) fn keyspace_ids(&self) -> impl Iterator<Item = u32> {
+        self.index.keyspace_ids.iter().copied()
     }
 
     pub(super) fn start_ms(&self) -> u64 {
-        match self {
-            Verified::File(index, _) => index.sums.start_ms,
-            Verified::Stream(_, sums) => sums.start_ms,
-        }
+        self.sums.start_ms
     }
 
     /// Sends the steps that restore `part` from block number `first` onwards. Returns the
@@ -167,35 +159,37 @@ impl Verified {
     ) -> Result<(Summary, Sums), ArchiveError> {
         let ended = |_| ArchiveError::Read(std::io::ErrorKind::Interrupted.into());
         let send = |step| steps.blocking_send(step).map_err(ended);
-        match self {
-            Verified::File(index, file) => {
-                send(Step::Split(index.boundaries))?;
-                send(Step::Skip(index.bytes.iter().take(first as usize).sum()))?;
-                for place in interleave(&index.regions).filter(|(number, _)| *number >= first) {
-                    let mut block = read_block_at(&file, index.summary.header.id, place)?;
-                    part.adapt(&mut block, index.sums.start_ms);
-                    send(Step::Write(block))?;
-                }
-                Ok((index.summary, index.sums))
+        let Verified {
+            source,
+            mut sums,
+            index,
+        } = self;
+        let mut reader = source.reader;
+        if let Some(file) = source.file {
+            send(Step::Split(index.boundaries))?;
+            send(Step::Skip(index.bytes.iter().take(first as usize).sum()))?;
+            for place in interleave(&index.regions).filter(|(number, _)| *number >= first) {
+                let mut block = read_block_at(&file, reader.header().id, place)?;
+                part.adapt(&mut block, sums.start_ms);
+                send(Step::Write(block))?;
             }
-            Verified::Stream(mut reader, mut sums) => {
-                let mut chooser = Boundaries::new(&part.header, sums.start_ms);
-                while let Some(mut block) = reader.next_block()? {
-                    sums.locks += part.adapt(&mut block, sums.start_ms);
-                    sums.add(block.space, &block.pairs);
-                    let boundary = chooser.before(&block);
-                    if block.number < first {
-                        send(Step::Skip(block.bytes()))?;
-                        continue;
-                    }
-                    if let Some(boundary) = boundary {
-                        send(Step::Split(vec![boundary]))?;
-                    }
-                    send(Step::Write(block))?;
+        } else {
+            let mut chooser = Boundaries::new(&part.header, sums.start_ms);
+            while let Some(mut block) = reader.next_block()? {
+                sums.locks += part.adapt(&mut block, sums.start_ms);
+                sums.add(block.space, &block.pairs);
+                let boundary = chooser.before(&block);
+                if block.number < first {
+                    send(Step::Skip(block.bytes()))?;
+                    continue;
                 }
-                Ok((reader.summary(), sums))
+                if let Some(boundary) = boundary {
+                    send(Step::Split(vec![boundary]))?;
+                }
+                send(Step::Write(block))?;
             }
         }
+        Ok((reader.summary(), sums))
     }
 }
 
