@@ -45,13 +45,6 @@ async fn update(
     Ok(client.admin().update_restores(update).await?)
 }
 
-fn unscoped(marker: RestoreMarker) -> ScopedRestore {
-    ScopedRestore {
-        marker: Some(marker),
-        ..ScopedRestore::default()
-    }
-}
-
 pub(crate) fn id_of(restore: &ScopedRestore) -> u64 {
     restore.marker.unwrap_or_default().archive_id
 }
@@ -241,15 +234,14 @@ impl Marker {
 
     /// Returns the marker's owner after an update.
     async fn update(&self, action: Action, blocks_done: u64) -> Result<Option<u64>> {
-        let all = update(
-            &self.client,
-            action,
-            unscoped(RestoreMarker {
+        let restore = ScopedRestore {
+            marker: Some(RestoreMarker {
                 blocks_done,
                 ..self.record
             }),
-        )
-        .await?;
+            ..ScopedRestore::default()
+        };
+        let all = update(&self.client, action, restore).await?;
         let mut markers = all.iter().filter_map(|known| known.marker);
         Ok(markers
             .find(|known| known.archive_id == self.record.archive_id)

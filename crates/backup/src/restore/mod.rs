@@ -143,14 +143,11 @@ pub async fn restore(
         client.admin().set_api_v1(header.api_v1()).await?;
     }
     let marker = Marker::begin(&cluster, (id, header), &options, 0).await?;
-    let resumed_blocks = is_resumed.then_some(marker.blocks_done());
-    match complete(&cluster, source, &part, &keyspaces, marker, &options).await {
-        Ok(restored) => Ok(Restored {
-            resumed_blocks,
-            ..restored
-        }),
-        Err(error) => Err(unfinished(error)),
-    }
+    complete(
+        &cluster, source, &part, &keyspaces, marker, is_resumed, &options,
+    )
+    .await
+    .map_err(unfinished)
 }
 
 /// Warns if the cluster will allocate timestamps that the archive's cluster has already used.
@@ -199,9 +196,11 @@ async fn complete(
     part: &Part,
     keyspaces: &Keyspaces,
     marker: Marker,
+    is_resumed: bool,
     options: &RestoreOptions,
 ) -> Result<Restored> {
     let header = &part.header;
+    let resumed_blocks = is_resumed.then_some(marker.blocks_done());
     for warning in &keyspaces.warnings {
         options.progress.warn(warning);
     }
@@ -236,7 +235,7 @@ async fn complete(
         keys: expected.total().pairs - expected.expired(),
         expired: expected.expired(),
         locks: expected.locks,
-        resumed_blocks: None,
+        resumed_blocks,
         write_time,
         added,
     })

@@ -92,18 +92,18 @@ impl QuotaUsage {
         if !self.has_puts.get() {
             return Ok(());
         }
-        let refusal = |reason: &str| {
-            Err(Error::Conflict(format!(
-                "{QUOTA_EXCEEDED}: {name} may store {limit_bytes} bytes, {reason}; nothing was changed: raise it with `strata quota set`"
-            )))
-        };
+
         if is_exceeded {
             self.add_other_keys(cluster, Scope::of(part)).await?;
         }
         let bytes = self.size.borrow().total();
         let cause = match (is_exceeded, bytes > limit_bytes) {
             (false, false) => return Ok(()),
-            (true, true) => return refusal(&format!("but the restored data takes about {bytes}")),
+            (true, true) => {
+                return Err(Error::Conflict(format!(
+                    "{QUOTA_EXCEEDED}: {name} may store {limit_bytes} bytes, but the restored data takes about {bytes}; nothing was changed: raise it with `strata quota set`"
+                )));
+            }
             (true, false) => "fits, but until gc.life-time has passed, old versions may exceed",
             (false, true) => "exceeds",
         };
