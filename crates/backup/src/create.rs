@@ -99,12 +99,17 @@ pub async fn create(
         format!("backup-{:016x}", options.archive_id),
     );
     let (erasures, hold) = if let Some(time) = options.at {
-        let time = time.resolve(cluster.txn.timestamp().await?).version();
+        let timestamp = time.resolve(cluster.txn.timestamp().await?);
         if options.allow_erased {
-            erased = past::skip_erased(&cluster, &mut ranges, time, &*options.progress).await?;
+            erased = past::skip_erased(
+                &cluster,
+                &mut ranges,
+                timestamp.version(),
+                &*options.progress,
+            )
+            .await?;
         }
-        let time = Time::At(time);
-        let (timestamp, erasures) = past::begin(&cluster, &ranges, keyspace.as_ref(), time).await?;
+        let erasures = past::begin(&cluster, &ranges, keyspace.as_ref(), timestamp).await?;
         let hold = Hold::acquire_at(&cluster, service, timestamp).await;
         (
             erasures,

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use strata_access::keyspace_ranges;
 use strata_client::Timestamp;
-use strata_client::internal::past::{Time, check_time, created};
+use strata_client::internal::past::{check_time, created};
 use strata_proto::keyspacepb::KeyspaceMeta;
 use strata_proto::stratapb::grant::Keys;
 use strata_proto::stratapb::{AccessPolicy, Erasure, ErasureList, FeedRange};
@@ -16,20 +16,19 @@ use crate::policy::is_live;
 use crate::space::Scope;
 use crate::{Error, Progress, Result, Space};
 
-/// Resolves and checks a time, and returns the watch that must cover its read.
+/// Checks a timestamp, and returns the watch that must cover its read.
 pub(crate) async fn begin(
     cluster: &Cluster,
     ranges: &TxnRanges,
     keyspace: Option<&KeyspaceMeta>,
-    time: Time,
-) -> Result<(Timestamp, ErasureWatch)> {
-    let timestamp = time.resolve(cluster.txn.timestamp().await?);
+    timestamp: Timestamp,
+) -> Result<ErasureWatch> {
     // The watch takes latches, which a refused time must not cost.
     check(cluster, ranges, keyspace, timestamp).await?;
     let erasures = ErasureWatch::begin(cluster, ranges.clone(), []).await?;
     // Check again, to see every erasure that the watch considers past.
     check(cluster, ranges, None, timestamp).await?;
-    Ok((timestamp, erasures))
+    Ok(erasures)
 }
 
 /// Removes the keys that were erased after `timestamp` from `ranges`, warns, and returns them.
