@@ -10,7 +10,6 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use strata_access::find_keyspace;
 use strata_client::{RawClient, Timestamp};
 use strata_proto::stratapb::{AccessPolicy, ArchiveHeader, StoredPair, Version1Use};
 use strata_scheduler::overlap;
@@ -23,7 +22,7 @@ use crate::hold::Hold;
 use crate::pace::Pace;
 use crate::past;
 use crate::policy::{self, is_live};
-use crate::restore::{blocked_by, incomplete_restores, is_copy};
+use crate::restore::{blocked_by, incomplete_restores, is_copy, join};
 use crate::space::Scope;
 use crate::{Error, Progress, Result, Selection, Space, Stage, Time};
 use crate::{blockers, ranges};
@@ -63,10 +62,7 @@ pub async fn create(
     let cluster = Cluster::new(client);
 
     let mut policy = cluster.policy().await?;
-    let find = |name: &String| match find_keyspace(&policy, name).filter(is_live) {
-        Some(keyspace) => Ok(keyspace),
-        None => Err(Error::NoKeyspace(name.clone())),
-    };
+    let find = |name: &String| policy::find_live(&policy, name);
     let selection = &options.selection;
     let keyspace = selection.keyspace.as_ref().map(find).transpose()?;
     let scope = Scope {
@@ -172,41 +168,38 @@ pub async fn create(
             past::explain(&cluster, &ranges, hold.timestamp, result).await?
         }
         Err(Error::Erased) => {
-            let deleted = deleted_since(&cluster, &policy, scope).await?.pop();
-            return Err(deleted.map_or(Error::Erased, Error::NoKeyspace));
+            check_not_deleted(&cluster, &policy, scope).await?;
+            return Err(Error::Erased);
         }
         result => result?,
     };
     copy.space(Space::RawV1).await?;
     copy.space(Space::RawV2).await?;
-    if let Some(name) = deleted_since(&cluster, &policy, scope).await?.pop() {
-        return Err(Error::NoKeyspace(name));
-    }
+    check_not_deleted(&cluster, &policy, scope).await?;
     // The send fails only if the writer thread has exited. In that case, awaiting the thread below
     // returns the reason.
     let _ = copy.queue.send(None).await;
-    let written = writer.await;
-    Ok(written.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))?)
+    join(writer).await
 }
 
-/// Returns the names of the archive's keyspaces whose deletion began during the backup. The backup
+/// Fails if the deletion of one of the archive's keyspaces began during the backup. The backup
 /// of such a keyspace may be incomplete, because the deletion removes all versions of its keys,
 /// even those in the backup's snapshot. `start` is the policy at the start of the backup.
-async fn deleted_since(
+async fn check_not_deleted(
     cluster: &Cluster,
     start: &AccessPolicy,
     scope: Scope<'_>,
-) -> Result<Vec<String>> {
+) -> Result<()> {
     let mut keyspaces = start.keyspaces.clone();
     keyspaces.retain(|keyspace| is_live(keyspace) && scope.has_keyspace(keyspace.id));
     if !keyspaces.is_empty() {
         let deleted = policy::deleted_ids(&cluster.policy().await?);
         keyspaces.retain(|keyspace| deleted.contains(&keyspace.id));
     }
-    Ok(keyspaces
-        .into_iter()
-        .map(|keyspace| keyspace.name)
-        .collect())
+    match keyspaces.pop() {
+        Some(deleted) => Err(Error::NoKeyspace(deleted.name)),
+        None => Ok(()),
+    }
 }
 
 pub(crate) async fn header(

@@ -60,6 +60,12 @@ pub(crate) fn is_live(keyspace: &KeyspaceMeta) -> bool {
     )
 }
 
+/// Returns the keyspace with this name, unless it is deleted or being deleted.
+pub(crate) fn find_live(policy: &AccessPolicy, name: &str) -> Result<KeyspaceMeta> {
+    let keyspace = find_keyspace(policy, name).filter(is_live);
+    keyspace.ok_or_else(|| Error::NoKeyspace(name.to_owned()))
+}
+
 /// Returns the IDs of the keyspaces that are deleted or being deleted.
 pub(crate) fn deleted_ids(policy: &AccessPolicy) -> BTreeSet<u32> {
     let deleted = policy.keyspaces.iter().filter(|known| !is_live(known));

@@ -59,6 +59,7 @@ use part::Part;
 pub(crate) use part::target_id;
 use plan::Keyspaces;
 pub use source::Input;
+pub(crate) use source::join;
 use source::{Source, Verified};
 pub use undo::{UndoOptions, undo};
 

@@ -67,7 +67,7 @@ pub(super) enum Step {
     Skip(u64),
 }
 
-pub(super) async fn join<T>(thread: JoinHandle<Result<T, ArchiveError>>) -> Result<T> {
+pub(crate) async fn join<T>(thread: JoinHandle<Result<T, ArchiveError>>) -> Result<T> {
     Ok(thread
         .await
         .unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))?)

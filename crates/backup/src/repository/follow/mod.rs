@@ -21,7 +21,6 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;
 
-use strata_access::find_keyspace;
 use strata_client::RawClient;
 use strata_client::internal::feed::FeedError;
 use strata_proto::stratapb::{ArchiveHeader, BackupReport, ClockReading, HistoryMark, Version1Use};
@@ -32,7 +31,7 @@ use super::format::{Base, Entry, Hint, Manifest, Object};
 use super::status::{View, note_damage};
 use super::{Name, Repository, between, date};
 use crate::cluster::Cluster;
-use crate::policy::is_live;
+use crate::policy::find_live;
 use crate::restore::blocking_restore;
 use crate::space::Scope;
 use crate::{Error, Progress, Result, Selection};
@@ -112,8 +111,7 @@ async fn connect(
         ..ArchiveHeader::default()
     };
     if let Some(name) = selection.keyspace {
-        let keyspace = find_keyspace(&cluster.policy().await?, &name).filter(is_live);
-        let keyspace = keyspace.ok_or(Error::NoKeyspace(name))?;
+        let keyspace = find_live(&cluster.policy().await?, &name)?;
         identity.keyspace_id = Some(keyspace.id);
         identity
             .keyspaces
