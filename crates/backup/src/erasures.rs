@@ -11,10 +11,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use strata_access::keyspace_ranges;
 use strata_client::RawClient;
 use strata_client::txn::ApiVersion;
-use strata_keys::KeyRange;
+use strata_keys::{KeyRange, Mode};
 use strata_proto::stratapb::{Erasure, ErasureList};
 use strata_raftstore::KeyRanges;
 use tokio::time::{Instant, sleep};
@@ -65,10 +64,9 @@ pub(crate) struct ErasureWatch {
 
 impl ErasureWatch {
     fn new(ranges: TxnRanges, deleted_ids: impl IntoIterator<Item = u32>) -> Self {
-        let omitted = deleted_ids.into_iter().map(|id| {
-            let [_, transactional] = keyspace_ranges(id);
-            transactional
-        });
+        let omitted = deleted_ids
+            .into_iter()
+            .map(|id| Mode::Txn.range(id, b"").into_pair());
         ErasureWatch {
             ranges,
             omitted: KeyRanges::new(omitted),
@@ -147,11 +145,7 @@ impl ErasureWatch {
 
     /// Returns the part of an erasure that belongs in the archive, from `checked_to` on.
     fn unchecked_part(&self, erasure: &Erasure) -> Option<(Bytes, Bytes)> {
-        let space = if erasure.is_api_v2 {
-            Space::TxnV2
-        } else {
-            Space::TxnV1
-        };
+        let space = Space::new(Mode::Txn, erasure.is_api_v2);
         let (from_space, from) =
             (space, &erasure.start_key).max((self.checked_to.0, &self.checked_to.1));
         let (start, end) = self

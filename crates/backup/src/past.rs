@@ -2,9 +2,9 @@
 //! [`ErasureWatch`] detects new erasures, and stores refuse what garbage collection has passed.
 
 use bytes::Bytes;
-use strata_access::keyspace_ranges;
 use strata_client::Timestamp;
 use strata_client::internal::past::{check_time, created};
+use strata_keys::Mode;
 use strata_proto::keyspacepb::KeyspaceMeta;
 use strata_proto::stratapb::grant::Keys;
 use strata_proto::stratapb::{AccessPolicy, Erasure, ErasureList, FeedRange};
@@ -127,10 +127,11 @@ async fn named_since(
         response => response?.policy.unwrap_or_default().keyspaces,
     };
     others.retain(|other| other.name == keyspace.name && other.id != keyspace.id);
-    let keys = KeyRanges::new(others.iter().map(|other| {
-        let [_, transactional] = keyspace_ranges(other.id);
-        transactional
-    }));
+    let keys = KeyRanges::new(
+        others
+            .iter()
+            .map(|other| Mode::Txn.range(other.id, b"").into_pair()),
+    );
     let erased = later.iter().filter(|one| {
         keys.clip(&one.start_key, &one.end_key, false)
             .next()

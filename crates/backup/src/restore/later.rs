@@ -11,6 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use strata_client::TxnError;
 use strata_client::internal::feed::{Feed, FeedOptions, FeedPage, FeedPosition, FeedRange, Sink};
+use strata_keys::successor;
 
 use crate::cluster::Cluster;
 use crate::{Error, Result, Space};
@@ -52,7 +53,7 @@ pub(super) async fn count_written(
     let range = FeedRange {
         space: space as i32,
         start: first.clone(),
-        end: [last, &b"\0"[..]].concat().into(),
+        end: successor(last).into(),
     };
     let position = FeedPosition {
         resolved_ts: since,

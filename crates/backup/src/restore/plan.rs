@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use strata_access::{ChangeError, apply, describe, find_keyspace, find_user};
+use strata_access::{ChangeError, apply, describe, find_keyspace, find_user, keyspace_record};
 use strata_proto::keyspacepb::KeyspaceState;
 use strata_proto::stratapb::change_access_request::Change;
 use strata_proto::stratapb::change_keyspace_request::Action;
@@ -59,12 +59,11 @@ impl Keyspaces {
                 id: (action == Action::Create).then_some(id),
             };
             let known = find_keyspace(target, name).map(|known| (known.id, known.state()));
-            let recorded = target.keyspaces.iter().find(|recorded| recorded.id == id);
             let enabled = Change::PutKeyspace(PutKeyspace {
                 id,
                 name: name.clone(),
                 state: KeyspaceState::Enabled.into(),
-                previous: recorded.map(|recorded| recorded.state),
+                previous: keyspace_record(target, id).map(|recorded| recorded.state),
             });
             try_change(target, &enabled).map_err(|error| {
                 let advice = match known {
@@ -104,8 +103,7 @@ impl Keyspaces {
             }
         }
         for deleted in &header.deleted_keyspaces {
-            let position = (target.keyspaces).binary_search_by_key(&deleted.id, |known| known.id);
-            if position.is_err() {
+            if keyspace_record(target, deleted.id).is_none() {
                 plan.before.push(ChangeKeyspaceRequest {
                     action: Action::Reserve.into(),
                     name: deleted.name.clone(),

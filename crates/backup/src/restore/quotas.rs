@@ -55,8 +55,7 @@ impl QuotaUsage {
             keyspace_id,
             prefix,
         } = self.quota.scope.as_ref()?;
-        let is_api_v2 = matches!(space, Space::TxnV2 | Space::RawV2);
-        (is_api_v2 == keyspace_id.is_some()).then_some(Scope {
+        (space.is_api_v2() == keyspace_id.is_some()).then_some(Scope {
             keyspace_id: *keyspace_id,
             prefix,
             ..Scope::default()

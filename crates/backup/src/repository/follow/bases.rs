@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use strata_client::internal::feed::Sink;
+use strata_keys::successor;
 use strata_proto::stratapb::FeedPage;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -255,10 +256,7 @@ impl<S: Source> Follower<'_, S> {
         Ok(next.map(|pair| {
             (
                 base,
-                (
-                    Space::ALL[pair.space as usize],
-                    [&pair.key[..], b"\0"].concat().into(),
-                ),
+                (Space::ALL[pair.space as usize], successor(&pair.key).into()),
             )
         }))
     }
