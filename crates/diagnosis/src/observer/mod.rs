@@ -76,12 +76,13 @@ impl KnownNode {
 }
 
 /// When a finding was first and last observed.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 struct Since {
     at: Duration,
     at_ms: u64,
     seen: Duration,
-    is_reported: bool,
+    /// The cause with which the finding became an event, once it has.
+    reported: Option<String>,
 }
 
 /// The state of all nodes, with the findings and events derived from it.
@@ -100,7 +101,7 @@ pub struct Observer {
     pub findings: Vec<Finding>,
     /// The names with which findings show keys.
     pub key_names: KeyNames,
-    since: BTreeMap<(Kind, Option<u64>), (Since, String)>,
+    since: BTreeMap<(Kind, Option<u64>), Since>,
     /// The kinds of problems that this node itself had at the last tick. This includes problems
     /// that have not been reported yet.
     own_problems: BTreeSet<Kind>,
@@ -251,22 +252,18 @@ impl Observer {
         self.findings.clear();
         for mut finding in found {
             let key = (finding.kind, finding.store_id);
-            let (since, cause) = self.since.entry(key).or_insert_with(|| {
-                let since = Since {
-                    at: now,
-                    at_ms,
-                    seen: now,
-                    is_reported: false,
-                };
-                (since, String::new())
+            let since = self.since.entry(key).or_insert(Since {
+                at: now,
+                at_ms,
+                seen: now,
+                reported: None,
             });
             since.seen = now;
             if now < since.at + finding.kind.grace_period() {
                 continue;
             }
-            if !since.is_reported && now >= since.at + finding.kind.alert_delay() {
-                since.is_reported = true;
-                cause.clone_from(&finding.cause);
+            if since.reported.is_none() && now >= since.at + finding.kind.alert_delay() {
+                let cause = since.reported.insert(finding.cause.clone());
                 note(&mut self.events, at_ms, format!("detected: {cause}")).kind =
                     Some(finding.kind);
             }
@@ -275,9 +272,9 @@ impl Observer {
         }
         arrange(&mut self.findings);
         let events = &mut self.events;
-        self.since.retain(|(kind, _), (since, cause)| {
+        self.since.retain(|(kind, _), since| {
             let stays = now < since.seen + PAUSE_MAX;
-            if !stays && since.is_reported {
+            if !stays && let Some(cause) = &since.reported {
                 note(events, at_ms, format!("resolved: {cause}")).kind = Some(*kind);
             }
             stays
@@ -321,7 +318,7 @@ impl Observer {
                 _ => false,
             };
             (finding.kind == kind || implies)
-                && since.is_some_and(|(since, _)| now >= since.at + kind.alert_delay())
+                && since.is_some_and(|since| now >= since.at + kind.alert_delay())
         })
     }
 
