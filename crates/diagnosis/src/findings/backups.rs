@@ -2,7 +2,7 @@
 
 use strata_proto::stratapb::{BackupLag, GcSummary, NodeSummary};
 
-use super::{Finding, Kind, finding, lasting};
+use super::{Finding, Kind, combined, finding, lasting};
 
 pub(super) fn incomplete_restore(summary: &NodeSummary) -> Option<Finding> {
     let scheduling = summary.scheduling.as_ref()?;
@@ -14,8 +14,7 @@ pub(super) fn incomplete_restore(summary: &NodeSummary) -> Option<Finding> {
 }
 
 pub(super) fn behind(gc: &GcSummary) -> Option<Finding> {
-    let causes = Vec::from_iter(gc.backups.iter().filter_map(cause));
-    (!causes.is_empty()).then(|| finding(Kind::BackupBehind, None, causes.join("; ")))
+    combined(Kind::BackupBehind, gc.backups.iter().filter_map(cause))
 }
 
 /// Returns a line for each continuous backup, or one that says that there is none.

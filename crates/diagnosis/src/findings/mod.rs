@@ -358,6 +358,12 @@ pub(crate) fn finding(kind: Kind, store_id: Option<u64>, cause: String) -> Findi
     }
 }
 
+/// Returns one finding about the whole cluster with all `causes`, unless there are none.
+fn combined(kind: Kind, causes: impl Iterator<Item = String>) -> Option<Finding> {
+    let causes = Vec::from_iter(causes);
+    (!causes.is_empty()).then(|| finding(kind, None, causes.join("; ")))
+}
+
 fn have(regions: u64) -> String {
     match regions {
         1 => "1 region has".to_owned(),

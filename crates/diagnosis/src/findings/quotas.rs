@@ -3,7 +3,7 @@
 use strata_access::scope_name;
 use strata_proto::stratapb::{NodeSummary, ScopeReport};
 
-use super::{Finding, Kind, finding, lasting, size};
+use super::{Finding, Kind, combined, lasting, size};
 
 /// Maximum number of quotas that the finding names.
 const NAMED_MAX: usize = 4;
@@ -15,7 +15,7 @@ pub(super) fn exceeded(summary: &NodeSummary) -> Option<Finding> {
         .scopes
         .iter()
         .filter(|row| row.is_over_quota);
-    let causes = Vec::from_iter(over.take(NAMED_MAX).map(|row| {
+    let causes = over.take(NAMED_MAX).map(|row| {
         let used = row.figures.unwrap_or_default().bytes;
         format!(
             "{} holds {}, and its quota is {}{}",
@@ -24,8 +24,8 @@ pub(super) fn exceeded(summary: &NodeSummary) -> Option<Finding> {
             size(row.quota_bytes()),
             describe_old_versions(row).map_or(String::new(), |old| format!(" ({old})"))
         )
-    }));
-    (!causes.is_empty()).then(|| finding(Kind::QuotaExceeded, None, causes.join("; ")))
+    });
+    combined(Kind::QuotaExceeded, causes)
 }
 
 /// Says how much of an exceeded quota is taken by old versions, and when they go.

@@ -18,6 +18,12 @@ struct VoterGroup {
 }
 
 impl VoterGroup {
+    /// Adds a number of regions, with a sample of their IDs.
+    fn add(&mut self, regions: u64, named: &[u64]) {
+        self.regions = self.regions.saturating_add(regions);
+        self.named.extend(named);
+    }
+
     /// Returns the number of regions for a message. Region 1 is left out unless it is the only one,
     /// so that the number agrees with `strata status` and the table of nodes.
     fn counted(&self) -> u64 {
@@ -65,8 +71,7 @@ pub(super) fn check(
         let mut own: BTreeMap<Vec<u64>, VoterGroup> = BTreeMap::new();
         for group in &summary.groups {
             let held = own.entry(group.voters.clone()).or_default();
-            held.regions = held.regions.saturating_add(group.regions);
-            held.named.extend(&group.region_ids);
+            held.add(group.regions, &group.region_ids);
             if group.leader == 0 {
                 held.leaderless.extend(&group.region_ids);
             } else {
@@ -91,8 +96,7 @@ pub(super) fn check(
         for group in &node.groups {
             if !group.voters.iter().any(|store| responding.contains(store)) {
                 let held = own.entry(&group.voters).or_default();
-                held.regions = held.regions.saturating_add(group.regions);
-                held.named.extend(&group.region_ids);
+                held.add(group.regions, &group.region_ids);
             }
         }
         for (voters, held) in own {
@@ -112,8 +116,7 @@ pub(super) fn check(
             voters.iter().partition(|store| responding.contains(store));
         let majority = voters.len() / 2 + 1;
         if present.len() < majority {
-            stuck.regions = stuck.regions.saturating_add(held.regions);
-            stuck.named.extend(held.named);
+            stuck.add(held.regions, &held.named);
             missing.extend(absent);
             continue;
         }
@@ -131,9 +134,7 @@ pub(super) fn check(
             present.contains(&node.store_id) && regions != held.regions
         };
         if led < held.regions && !(has_cut && up.iter().any(is_unsure)) {
-            let more = held.regions - led;
-            leaderless.regions = leaderless.regions.saturating_add(more);
-            leaderless.named.extend(&held.leaderless);
+            leaderless.add(held.regions - led, &held.leaderless);
         }
         if present.len() == majority {
             for store in absent {

@@ -7,7 +7,7 @@ use strata_keys::split_keyspace;
 use strata_keys::text::shown;
 use strata_proto::stratapb::{GcSummary, NodeSummary, Version1Use};
 
-use super::{Finding, Kind, finding, lasting, named, size};
+use super::{Finding, Kind, combined, finding, lasting, named, size};
 use crate::key_names::KeyNames;
 
 /// Garbage collection is reported as late once its delay exceeds this many GC intervals.
@@ -74,7 +74,7 @@ pub(super) fn old_locks<'a>(
 ) -> Option<Finding> {
     let locks = summaries.flat_map(|summary| &summary.old_locks);
     let oldest = BTreeMap::from_iter(locks.map(|lock| (lock.start_ts, lock)));
-    let causes = Vec::from_iter(oldest.values().take(OLD_LOCKS_MAX).map(|lock| {
+    let causes = oldest.values().take(OLD_LOCKS_MAX).map(|lock| {
         let key = match split_keyspace(&lock.key) {
             Some((id, rest)) if lock.is_api_v2 => {
                 format!("{} in keyspace {}", shown(rest), names.name(id))
@@ -83,8 +83,8 @@ pub(super) fn old_locks<'a>(
         };
         let (start_ts, age) = (lock.start_ts, lasting(lock.age_ms));
         format!("transaction {start_ts} began {age} ago, and locks the key {key}")
-    }));
-    (!causes.is_empty()).then(|| finding(Kind::LockOld, None, causes.join("; ")))
+    });
+    combined(Kind::LockOld, causes)
 }
 
 /// Reports timestamps that are ahead of the wall clock. The finding concerns the whole cluster,
