@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use futures::channel::oneshot;
 use slog::Logger;
 use strata_proto::metapb::Region;
 use strata_proto::stratapb::{ClusterDecisions, StoreAccess, SyncAccessRequest};
@@ -14,7 +13,7 @@ use strata_txn::GcOptions;
 
 use crate::calls::CallError;
 use crate::health::{Condition, Diagnosis, Health};
-use crate::host::Host;
+use crate::host::{Host, compute_blocking};
 use crate::membership::Cluster;
 use crate::usage::Meter;
 
@@ -80,10 +79,9 @@ impl Context {
 
     /// Merges decisions into this store's copy, on a thread that may wait for the disk.
     pub(crate) async fn adopt(&self, decisions: ClusterDecisions) -> Result<(), String> {
-        let (cluster, (done, merged)) = (self.cluster.clone(), oneshot::channel());
-        let merge = move || drop(done.send(cluster.merge(&decisions)));
-        self.host.run_blocking(Box::new(merge)).await;
-        merged.await.map_err(|_| "the node is stopping")?
+        let cluster = self.cluster.clone();
+        let merged = compute_blocking(&*self.host, move || cluster.merge(&decisions));
+        merged.await.ok_or("the node is stopping")?
     }
 
     /// Adopts an access policy, and returns this store's resulting access control state.

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use event_listener::Event;
+use futures::channel::oneshot;
 use futures::future::{BoxFuture, Either, select};
 use strata_proto::metapb::Region;
 use strata_proto::pdpb::RegionHeartbeatRequest;
@@ -251,6 +252,17 @@ pub async fn within<T>(
         Either::Left((output, _)) => Some(output),
         Either::Right(_) => None,
     }
+}
+
+/// Returns the result of [`Host::run_blocking`]'s job, or `None` if the node stops first.
+pub(crate) async fn compute_blocking<T: Send + 'static>(
+    host: &dyn Host,
+    job: impl FnOnce() -> T + Send + 'static,
+) -> Option<T> {
+    let (done, result) = oneshot::channel();
+    host.run_blocking(Box::new(move || drop(done.send(job()))))
+        .await;
+    result.await.ok()
 }
 
 /// Waits until `condition` holds. Code that changes the outcome of `condition` must notify

@@ -34,7 +34,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use event_listener::Event;
-use futures::channel::oneshot;
 use parking_lot::Mutex;
 use slog::warn;
 use strata_proto::stratapb::{AccessPolicy, BackupReport, ScopedRestore};
@@ -49,7 +48,7 @@ use strata_scheduler::{
 use strata_txn::{Coordinator, Timestamp};
 
 use crate::context::Context;
-use crate::host::Observation;
+use crate::host::{Observation, compute_blocking};
 
 use lookup::Lookup;
 pub use split::SPLIT_KEYS_MAX;
@@ -103,10 +102,8 @@ impl Leader {
         let view = read(&context, context.now() + LOAD_TIME).await.ok()?;
         // Load the state on a blocking thread. With many regions, loading takes too long for a
         // thread that runs Raft.
-        let (shared, (done, loaded)) = (context.clone(), oneshot::channel());
-        let load = move || drop(done.send(Self::from_state(shared, term, &*view)));
-        context.host.run_blocking(Box::new(load)).await;
-        loaded.await.ok()?
+        let host = context.host.clone();
+        compute_blocking(&*host, move || Self::from_state(context, term, &*view)).await?
     }
 
     fn from_state(context: Arc<Context>, term: u64, view: &dyn SystemView) -> Option<Self> {

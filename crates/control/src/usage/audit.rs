@@ -8,13 +8,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::channel::oneshot;
 use parking_lot::Mutex;
 use strata_proto::stratapb::{AccessPolicy, UsageScope};
 
 use super::Estimates;
 use super::live_scan::{LiveScan, OldVersions};
-use crate::host::Host;
+use crate::host::{Host, compute_blocking};
 
 /// A difference of up to `1 / ERROR_PART` may be no garbage at all, so it causes no further audit.
 const ERROR_PART: u64 = 20;
@@ -129,11 +128,10 @@ impl Audits {
                 break (scan.bytes(), scan.old_versions());
             }
             let _turn = self.turn.lock().await;
-            let (shared, (done, stepped), at) = (host.clone(), oneshot::channel(), host.now());
-            let step = move || drop(done.send(scan.step(shared.data().data(), shared.wall_ms())));
-            host.run_blocking(Box::new(step)).await;
+            let (shared, at) = (host.clone(), host.now());
+            let step = move || scan.step(shared.data().data(), shared.wall_ms());
             // The engine itself reports damage.
-            let Ok(Ok(next)) = stepped.await else {
+            let Some(Ok(next)) = compute_blocking(&*host, step).await else {
                 break (estimate, OldVersions::default());
             };
             scan = next;

@@ -14,14 +14,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::channel::oneshot;
 use parking_lot::Mutex;
 use strata_access::listed_scopes;
 use strata_proto::stratapb::{MeasureUsageRequest, ScopeReport, StoreUsage, UsageScope};
 use strata_txn::{GcOptions, LedRegions};
 
 use crate::calls::CallError;
-use crate::host::{Host, within};
+use crate::host::{Host, compute_blocking, within};
 use crate::membership::Cluster;
 use crate::sizes::{RegionRanges, Size};
 
@@ -202,7 +201,7 @@ impl Meter {
         if let Some(known) = version.and_then(|version| self.reusable(host.now(), version, &led)) {
             return Ok(known);
         }
-        let (this, shared, (done, result)) = (self.clone(), host.clone(), oneshot::channel());
+        let (this, shared) = (self.clone(), host.clone());
         let estimate = move || {
             let _turn = turn;
             let estimates = Arc::new(Estimates::compute(&*shared, led, scopes)?);
@@ -211,10 +210,7 @@ impl Meter {
             }
             Ok(estimates)
         };
-        host.run_blocking(Box::new(move || drop(done.send(estimate()))))
-            .await;
-        result
-            .await
-            .map_err(|_| CallError::unavailable("the node is stopping"))?
+        let result = compute_blocking(&**host, estimate).await;
+        result.ok_or_else(|| CallError::unavailable("the node is stopping"))?
     }
 }
