@@ -93,7 +93,7 @@ impl Leader {
         &self,
         deadline: Duration,
     ) -> Result<Arc<AccessPolicy>, CallError> {
-        let view = self.read(deadline).await.map_err(CallError::unavailable)?;
+        let view = self.read(deadline).await?;
         let stored = read_access(&*view)?;
         if stored.version > 0 || !self.context.cluster.access().enabled {
             return Ok(self.remember(stored));
@@ -114,7 +114,7 @@ impl Leader {
         // The write is refused if a concurrent call was faster, so only the read decides.
         let command = replace_access((*cluster.access()).clone());
         let _ = self.execute(command, deadline).await;
-        let view = self.read(deadline).await.map_err(CallError::unavailable)?;
+        let view = self.read(deadline).await?;
         match read_access(&*view)? {
             stored if stored.version > 0 => Ok(self.remember(stored)),
             _ => Err(CallError::unavailable(BOOTSTRAPPING)),
@@ -127,8 +127,7 @@ impl Leader {
         next: AccessPolicy,
     ) -> Result<(), CallError> {
         self.ensure_push(next.version);
-        let written = self.write(replace_access(next.clone())).await;
-        written.map_err(CallError::Unavailable)?;
+        self.write(replace_access(next.clone())).await?;
         self.remember(next);
         Ok(())
     }

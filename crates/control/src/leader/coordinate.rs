@@ -46,10 +46,7 @@ impl Leader {
         recorded
             .await
             .ok_or_else(|| CallError::unavailable("an erasure is being recorded"))?;
-        let view = self
-            .read_recording(deadline)
-            .await
-            .map_err(CallError::Unavailable)?;
+        let view = self.read_recording(deadline).await?;
         let mut list = read_erasures(&*view)?;
         list.erasures
             .retain(|erasure| erasure.number > after_number);
@@ -61,16 +58,12 @@ impl Leader {
 
     /// Reads region 1, after beginning the record of erasures if there is none. Every sync and GC
     /// report passes here, so the record begins soon after the cluster has started.
-    async fn read_recording(&self, deadline: Duration) -> Result<Arc<dyn SystemView>, String> {
-        let view = self
-            .read(deadline)
-            .await
-            .map_err(|error| error.to_string())?;
-        let since = read_erasures_since(&*view).map_err(|error| error.to_string())?;
-        if since.is_some() {
+    async fn read_recording(&self, deadline: Duration) -> Result<Arc<dyn SystemView>, CallError> {
+        let view = self.read(deadline).await?;
+        if read_erasures_since(&*view)?.is_some() {
             return Ok(view);
         }
-        let mut since = self.timestamp().await?;
+        let mut since = self.timestamp().await.map_err(CallError::Unavailable)?;
         // Times before the beginning of the record of erasures cannot be read, and the first caller
         // in a new cluster may already have chosen a slightly earlier one. No store erases anything
         // before it has synchronized with region 1, so in an unused cluster, the record can begin
@@ -81,7 +74,7 @@ impl Leader {
             since = since.min(Timestamp::compose(started.unsigned_abs() * 1000, 1));
         }
         self.write(begin_erasures(since.0)).await?;
-        self.read(deadline).await.map_err(|error| error.to_string())
+        self.read(deadline).await
     }
 
     fn observed(&self, state: GcState) -> GcState {
@@ -108,19 +101,24 @@ impl SystemHost for Leader {
     fn read_gc_state(&self) -> BoxFuture<'_, Result<GcState, String>> {
         Box::pin(async {
             let deadline = self.context.now() + self.context.options.forward_time;
-            let view = self.read_recording(deadline).await?;
+            let view = self.read_recording(deadline).await;
+            let view = view.map_err(|error| error.to_string())?;
             let state = read_gc_state(&*view).map_err(|error| error.to_string())?;
             Ok(self.observed(state))
         })
     }
 
     fn record_erasure(&self, erasure: Erasure) -> BoxFuture<'_, Result<(), String>> {
-        Box::pin(async { self.write(record_erasure(erasure)).await.map(drop) })
+        Box::pin(async {
+            let written = self.write(record_erasure(erasure)).await;
+            written.map(drop).map_err(|error| error.to_string())
+        })
     }
 
     fn update_gc(&self, update: UpdateGc) -> BoxFuture<'_, Result<GcState, String>> {
         Box::pin(async {
-            let written = self.write(update_gc(update)).await?;
+            let written = self.write(update_gc(update)).await;
+            let written = written.map_err(|error| error.to_string())?;
             Ok(self.observed(written.gc.unwrap_or_default()))
         })
     }

@@ -22,7 +22,7 @@ impl Leader {
     ) -> Result<ErasResponse, CallError> {
         // This makes an idle cluster reserve the present.
         self.timestamp().await.map_err(CallError::Unavailable)?;
-        let view = self.read(deadline).await.map_err(CallError::unavailable)?;
+        let view = self.read(deadline).await?;
         if !request.wants_clock {
             return Ok(list_eras(&*view, request)?);
         }
@@ -41,7 +41,7 @@ impl Leader {
     ) -> Result<HistoryResponse, CallError> {
         // The timestamp comes first, because it may begin an era.
         let now = self.timestamp().await.map_err(CallError::Unavailable)?;
-        let view = self.read(deadline).await.map_err(CallError::unavailable)?;
+        let view = self.read(deadline).await?;
         let mark_of = |timestamp| {
             let era_id = era_at(&*view, Timestamp(timestamp).physical_ms());
             era_id.map(|era_id| HistoryMark { timestamp, era_id })

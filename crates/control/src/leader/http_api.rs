@@ -53,10 +53,8 @@ impl Leader {
         // Write even an unchanged value, to supersede a write whose outcome is unknown.
         let version = known.version + 1;
         self.follow_switch(version);
-        let written = self
-            .write(replace_http_api(HttpApiSwitch { version, enabled }))
-            .await;
-        written.map_err(CallError::Unavailable)?;
+        self.write(replace_http_api(HttpApiSwitch { version, enabled }))
+            .await?;
         info!(self.context.logger, "cluster configuration changed"; "http_api" => enabled);
         self.read_switch(deadline).await?;
         let stores = self.sync_stores(deadline).await;
@@ -69,7 +67,7 @@ impl Leader {
 
     /// Reads the switch linearizably, and updates the copy that stores receive.
     async fn read_switch(&self, deadline: Duration) -> Result<HttpApiSwitch, CallError> {
-        let view = self.read(deadline).await.map_err(CallError::unavailable)?;
+        let view = self.read(deadline).await?;
         let stored = read_http_api(&*view)?;
         let mut known = self.http_api.lock();
         if stored.version > known.committed.version {

@@ -47,6 +47,7 @@ use strata_scheduler::{
 };
 use strata_txn::{Coordinator, Timestamp};
 
+use crate::calls::CallError;
 use crate::context::Context;
 use crate::host::{Observation, compute_blocking};
 
@@ -174,15 +175,15 @@ impl Leader {
 
     /// Reads region 1 linearizably. Success proves that this store led region 1 at some point
     /// during the call.
-    pub(crate) async fn read(&self, deadline: Duration) -> Result<Arc<dyn SystemView>, Error> {
+    pub(crate) async fn read(&self, deadline: Duration) -> Result<Arc<dyn SystemView>, CallError> {
         read(&self.context, deadline).await
     }
 
     /// Replicates a command of the scheduler's state machine, and returns its response.
-    async fn write(&self, command: Bytes) -> Result<Response, String> {
+    async fn write(&self, command: Bytes) -> Result<Response, CallError> {
         let written = self.execute(command, self.context.now() + WRITE_TIME).await;
-        let response = written.map_err(|error| error.to_string())?;
-        read_response(response).map_err(|error| error.to_string())
+        let response = written.map_err(CallError::unavailable)?;
+        read_response(response).map_err(CallError::unavailable)
     }
 
     /// Like [`Leader::write`], but with a deadline, and returns the encoded response.
@@ -284,8 +285,9 @@ impl Leader {
     }
 }
 
-async fn read(context: &Context, deadline: Duration) -> Result<Arc<dyn SystemView>, Error> {
-    match call(context, RequestBody::SystemRead, deadline).await? {
+async fn read(context: &Context, deadline: Duration) -> Result<Arc<dyn SystemView>, CallError> {
+    let response = call(context, RequestBody::SystemRead, deadline).await;
+    match response.map_err(CallError::unavailable)? {
         RegionResponse::System(view) => Ok(view),
         other => panic!("a read of region 1 got the response {other:?}"),
     }

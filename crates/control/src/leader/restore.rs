@@ -25,11 +25,7 @@ impl Leader {
         if command.len() > RESTORE_BYTES_MAX {
             return Err(CallError::invalid("the prefix is too long"));
         }
-        let restores = self
-            .write(command)
-            .await
-            .map_err(CallError::Unavailable)?
-            .restores;
+        let restores = self.write(command).await?.restores;
         *self.restore.lock() = restores.first().cloned();
         self.state.lock().on_restore(!restores.is_empty());
         Ok(RestoreList { restores })

@@ -128,7 +128,7 @@ impl Leader {
         while let Some(update) = pending {
             let written = self.write(update.command()).await;
             if let Err(reason) = &written {
-                debug!(logger, "an update was not recorded"; "update" => %update, "reason" => reason);
+                debug!(logger, "an update was not recorded"; "update" => %update, "reason" => %reason);
             }
             let mut state = self.state.lock();
             let UpdateOutcome { next, refused } = state.on_response(update, written.ok());
