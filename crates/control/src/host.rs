@@ -19,7 +19,7 @@ use strata_raftstore::{
 use strata_scheduler::EndedOperator;
 use strata_txn::Timestamp;
 
-use crate::calls::{Call, CallError, Reply};
+use crate::calls::{Call, CallError, Reply, SystemCall};
 use crate::sizes::DataSizes;
 
 /// A monotonic clock. All deadlines in this crate refer to it.
@@ -251,6 +251,20 @@ pub async fn within<T>(
     match select(pin!(future), clock.sleep_until(deadline)).await {
         Either::Left((output, _)) => Some(output),
         Either::Right(_) => None,
+    }
+}
+
+/// Sends a call to a store, and waits at most `time` for its response.
+pub(crate) async fn call_within<C: SystemCall>(
+    host: &(impl Caller + ?Sized),
+    store_id: u64,
+    call: C,
+    time: Duration,
+) -> Result<C::Response, CallError> {
+    let sent = host.call(store_id, call.into(), time);
+    match within(host, host.now() + time, sent).await {
+        Some(reply) => reply.map(C::response),
+        None => Err(CallError::Unreachable("no response".to_owned())),
     }
 }
 

@@ -20,8 +20,8 @@ use strata_proto::stratapb::{
 use strata_raftstore::{SYSTEM_REGION_ID, is_joint};
 
 use super::Leader;
-use crate::calls::{self, Call, CallError, SystemCall};
-use crate::host::within;
+use crate::calls::{self, CallError};
+use crate::host::call_within;
 
 /// Maximum amount of data that a replica reads for one call.
 const STEP_BYTES_MAX: u64 = 8 << 20;
@@ -154,16 +154,14 @@ impl Leader {
         if !cluster.is_member(store_id) || self.context.health.is_unreachable(store_id) {
             return Err(CallError::invalid("the scheduler cannot reach it"));
         }
-        let call = Call::ChecksumReplica(ChecksumReplicaRequest {
+        let call = calls::ChecksumReplica(ChecksumReplicaRequest {
             cluster_id: cluster.cluster_id,
             store_id,
             region_id: comparison.region_id,
             comparison_id: comparison.id,
             step: Some(step),
         });
-        let reply = within(host, host.now() + time, host.call(store_id, call, time)).await;
-        let reply = reply.ok_or_else(|| CallError::Unreachable("no response".to_owned()))?;
-        reply.map(calls::ChecksumReplica::response)
+        call_within(host, store_id, call, time).await
     }
 }
 

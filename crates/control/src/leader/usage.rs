@@ -12,8 +12,8 @@ use strata_proto::stratapb::{
 };
 
 use super::Leader;
-use crate::calls::{Call, CallError, MeasureUsage, SystemCall};
-use crate::host::within;
+use crate::calls::{CallError, MeasureUsage};
+use crate::host::call_within;
 
 /// Timeout for a store's measurement, so that `strata usage` responds within a second.
 const MEASURE_TIME: Duration = Duration::from_millis(900);
@@ -118,17 +118,13 @@ impl Leader {
         } else {
             MEASURE_TIME
         };
-        let call = Call::MeasureUsage(MeasureUsageRequest {
+        let call = MeasureUsage(MeasureUsageRequest {
             cluster_id,
             store_id,
             ..request
         });
-        match within(host, host.now() + time, host.call(store_id, call, time)).await {
-            Some(reply) => reply
-                .map(MeasureUsage::response)
-                .map_err(|error| error.to_string()),
-            None => Err("no response".to_owned()),
-        }
+        let response = call_within(host, store_id, call, time).await;
+        response.map_err(|error| error.to_string())
     }
 
     /// Returns the busiest regions, and then the largest.

@@ -15,8 +15,8 @@ use strata_proto::stratapb::{JoinResponse, StoreHello, StoreReply};
 use super::clones::is_from;
 use super::verdict::{HandshakePeer, is_unknown};
 use super::{Cluster, boot_of};
-use crate::calls::{self, SystemCall};
-use crate::host::{Caller, within};
+use crate::calls;
+use crate::host::{Caller, call_within};
 
 impl Cluster {
     /// Inquires about the sender of a handshake, for at most `time`. Pass the result to
@@ -69,9 +69,8 @@ impl Cluster {
         request.is_query = !is_unknown;
         let request = &request;
         let ask = |id| async move {
-            let sent = host.call(id, calls::Join(request.clone()).into(), time);
-            let reply = within(host, host.now() + time, sent).await?.ok()?;
-            let heard = calls::Join::response(reply);
+            let call = calls::Join(request.clone());
+            let heard = call_within(host, id, call, time).await.ok()?;
             // A node of any cluster may now listen at an address that was asked. A response
             // therefore counts only if it is from the peer's own data directory, or from a process
             // that has passed a handshake.
