@@ -17,7 +17,10 @@ use strata_proto::stratapb::{
     ChangeKeyspaceRequest, ChangeKeyspaceResponse, ClusterDecisions, Connectivity, Pulse,
     RepairRemedy, SetApiV1Response,
 };
-use strata_raftstore::{Containment, Error, RegionsStamp, RequestHeader};
+use strata_raftstore::{
+    Containment, Error, MAX_SPLIT_KEYS, RegionsStamp, RequestHeader, SplitCause,
+};
+use strata_scheduler::Split;
 use strata_txn::{ClusterView as _, LedRegions};
 
 use crate::calls::{self, Call, CallError, Origin, Reply, SystemCall};
@@ -424,7 +427,7 @@ impl Control {
         keys: Vec<Bytes>,
         limit: usize,
     ) -> Result<Vec<Region>, Error> {
-        self.splitter.split(header, keys, limit).await
+        self.splitter.drive(Split::new(header, keys, limit)).await
     }
 
     /// Like [`Control::split`], but automatic merges may remove the new boundaries after
@@ -437,7 +440,8 @@ impl Control {
         header: RequestHeader,
         keys: Vec<Bytes>,
     ) -> Result<Vec<Region>, Error> {
-        self.splitter.split_temporarily(header, keys).await
+        let split = Split::new(header, keys, MAX_SPLIT_KEYS);
+        self.splitter.drive_temporary(split, SplitCause::Size).await
     }
 
     /// Returns whether a split is in progress.

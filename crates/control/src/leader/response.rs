@@ -43,15 +43,12 @@ pub(super) fn region(
     found: Option<(Region, Option<Peer>)>,
     report: Option<RegionHeartbeatRequest>,
 ) -> GetRegionResponse {
-    let (region, leader) = match found {
-        Some((region, leader)) => (Some(region), leader),
-        None => (None, None),
-    };
+    let (region, leader) = found.unzip();
     let report = report.unwrap_or_default();
     GetRegionResponse {
         header: header(cluster_id),
         region,
-        leader,
+        leader: leader.flatten(),
         down_peers: report.down_peers,
         pending_peers: report.pending_peers,
     }

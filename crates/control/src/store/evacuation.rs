@@ -99,30 +99,23 @@ async fn is_serving(Context { host, health, .. }: &Context, id: u64, time: Durat
     }
 }
 
-/// The result of a pass over this store's leaders.
-#[derive(Default)]
-pub(super) struct Pass {
-    /// Whether time ran out before all leaders had moved, although transfers were succeeding.
-    pub(super) is_cut_short: bool,
-}
-
 /// Transfers the leaders of the `selected` regions to `targets`, until `end` at the latest.
-/// `selected` is checked again before each attempt.
+/// `selected` is checked again before each attempt. Returns whether the pass was cut short: time ran
+/// out before all leaders had moved, although transfers were succeeding.
 pub(super) async fn transfer_leaders(
     context: &Context,
     targets: &BTreeSet<u64>,
     selected: impl Fn(&LocalRegion) -> bool,
     end: Duration,
-) -> Pass {
-    let mut pass = Pass::default();
+) -> bool {
     if context.now() >= end || targets.is_empty() {
-        return pass;
+        return false;
     }
     let mut led = led_regions(context);
     led.retain(|region| selected(region));
     let (count, mut moved, now) = (led.len(), 0, context.now());
     if count == 0 {
-        return pass;
+        return false;
     }
     if count > CONCURRENT_TRANSFERS {
         // Transfer the leadership of region 1 first, and then that of the busy regions. A recent
@@ -155,8 +148,7 @@ pub(super) async fn transfer_leaders(
         Some(()) => info!(logger, "transferred leadership"; "regions" => moved, "of" => count),
         None => info!(logger, "timed out transferring leadership of some regions"; "of" => count),
     }
-    pass.is_cut_short = moved > CONCURRENT_TRANSFERS && context.now() >= end;
-    pass
+    moved > CONCURRENT_TRANSFERS && context.now() >= end
 }
 
 /// Returns the targets that are further from this store than others. The scheduler has placed the

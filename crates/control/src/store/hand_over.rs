@@ -170,7 +170,7 @@ async fn transfer_all(
     // Once the node begins to shut down, select no more regions. The evacuation moves the remaining
     // leaders, and it also checks whether the targets are shutting down.
     let selected = |local: &LocalRegion| !context.is_leaving() && selected(local);
-    let pass = transfer_leaders(context, targets, &selected, end).await;
+    let is_cut_short = transfer_leaders(context, targets, &selected, end).await;
     let regions = context.host.local_regions();
-    (!pass.is_cut_short).then(|| !regions.iter().any(|local| local.leads() && selected(local)))
+    (!is_cut_short).then(|| !regions.iter().any(|local| local.leads() && selected(local)))
 }

@@ -4,13 +4,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use parking_lot::Mutex;
 use slog::{debug, info};
 use strata_proto::metapb::Region;
-use strata_proto::pdpb::AllocIdRequest;
+use strata_proto::pdpb::{AllocIdRequest, RequestHeader};
 use strata_proto::stratapb::Version1Use;
-use strata_raftstore::{Error, MAX_SPLIT_KEYS, RequestHeader, SAMPLED_EVERY, SplitCause};
+use strata_raftstore::{Error, SAMPLED_EVERY, SplitCause};
 use strata_scheduler::{IdBlock, Split, SplitStep, keep_until_ms};
 
 use super::api_v1::{are_all_prefixes_raw, set_api_v1};
@@ -45,37 +44,20 @@ impl Splitter {
         Arc::strong_count(&self.in_progress) > 1
     }
 
-    /// Splits a region, and returns all parts in key order. See [`Split::new`].
-    pub(crate) async fn split(
+    /// Like [`Splitter::drive`], but the new boundaries are protected from automatic merges only
+    /// for a limited time, which depends on the `cause`.
+    pub(crate) async fn drive_temporary(
         &self,
-        header: RequestHeader,
-        keys: Vec<Bytes>,
-        limit: usize,
+        split: Split,
+        cause: SplitCause,
     ) -> Result<Vec<Region>, Error> {
-        self.drive(Split::new(header, keys, limit)).await
-    }
-
-    /// Like [`Splitter::split`], but the new boundaries are protected from automatic merges only
-    /// for a limited time, like those of a size-based split.
-    pub(crate) async fn split_temporarily(
-        &self,
-        header: RequestHeader,
-        keys: Vec<Bytes>,
-    ) -> Result<Vec<Region>, Error> {
-        let split = Split::new(header, keys, MAX_SPLIT_KEYS);
-        self.drive(self.for_cause(split, SplitCause::Size)).await
-    }
-
-    fn for_cause(&self, split: Split, cause: SplitCause) -> Split {
         let Context { host, options, .. } = &*self.locator.context;
-        split.kept_until(keep_until_ms(
-            cause,
-            host.wall_ms(),
-            options.scheduling.merge_delay,
-        ))
+        let until_ms = keep_until_ms(cause, host.wall_ms(), options.scheduling.merge_delay);
+        self.drive(split.kept_until(until_ms)).await
     }
 
-    async fn drive(&self, mut split: Split) -> Result<Vec<Region>, Error> {
+    /// Runs a split to its end, and returns all parts in key order.
+    pub(crate) async fn drive(&self, mut split: Split) -> Result<Vec<Region>, Error> {
         let (context, _in_progress) = (&*self.locator.context, self.in_progress.clone());
         loop {
             let local = context.local_region(split.header().region_id);
@@ -105,7 +87,7 @@ impl Splitter {
 
     /// Allocates `count` consecutive unused IDs from region 1, and returns the first.
     async fn allocate_ids(&self, count: u32, deadline: Duration) -> Option<u64> {
-        let header = strata_proto::pdpb::RequestHeader {
+        let header = RequestHeader {
             cluster_id: self.locator.context.cluster.client_cluster_id(),
             ..Default::default()
         };
@@ -149,7 +131,7 @@ impl Splitter {
                 continue;
             };
             let region_id = split.header().region_id;
-            match self.drive(self.for_cause(split, cause)).await {
+            match self.drive_temporary(split, cause).await {
                 Ok(parts) => {
                     info!(context.logger, "a region was split";
                         "region" => region_id, "parts" => parts.len(), "cause" => %cause);
