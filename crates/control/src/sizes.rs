@@ -45,6 +45,20 @@ impl Size {
     }
 }
 
+/// Returns the raw and the transactional range of a scope, in the format of region boundaries.
+pub(crate) fn scope_boundaries(scope: &UsageScope) -> [(Bytes, Bytes); 2] {
+    let encode = |key: Bytes| match key.is_empty() {
+        true => key,
+        false => memcomparable::encode(&key).into(),
+    };
+    let encoded = |(start, end)| (encode(start), encode(end));
+    let [raw, txn] = scope_ranges(scope);
+    match scope.keyspace_id {
+        None => [raw, encoded(txn)],
+        Some(_) => [encoded(raw), encoded(txn)],
+    }
+}
+
 /// The engine keys of some regions, as ascending ranges that do not touch.
 pub(crate) struct RegionRanges(Vec<EngineRange>);
 
@@ -65,29 +79,13 @@ impl RegionRanges {
 
     /// Returns the ranges of a scope in each column family. Locks are short-lived, and are omitted.
     pub(crate) fn of(&self, scope: &UsageScope) -> [(Cf, Vec<EngineRange>); 3] {
-        let encode = |key: &Bytes| {
-            if key.is_empty() {
-                Vec::new()
-            } else {
-                memcomparable::encode(key)
-            }
-        };
-        let encoded =
-            |(start, end): &(Bytes, Bytes)| EngineRange::of_data(&encode(start), &encode(end));
-        let [raw, txn] = scope_ranges(scope);
+        let [raw, txn] = &scope_boundaries(scope);
         let families = match scope.keyspace_id {
-            None => [
-                (Cf::Raw, EngineRange::of_data(&raw.0, &raw.1)),
-                (Cf::Write, encoded(&txn)),
-                (Cf::Default, encoded(&txn)),
-            ],
-            Some(_) => [
-                (Cf::Raw2, encoded(&raw)),
-                (Cf::Write2, encoded(&txn)),
-                (Cf::Default2, encoded(&txn)),
-            ],
+            None => [(Cf::Raw, raw), (Cf::Write, txn), (Cf::Default, txn)],
+            Some(_) => [(Cf::Raw2, raw), (Cf::Write2, txn), (Cf::Default2, txn)],
         };
-        families.map(|(cf, EngineRange { start, end })| {
+        families.map(|(cf, (start, end))| {
+            let EngineRange { start, end } = EngineRange::of_data(start, end);
             let runs = &self.0[self.0.partition_point(|run| run.end <= start)..];
             let clipped = runs
                 .iter()

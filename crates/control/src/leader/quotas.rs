@@ -4,15 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use slog::{debug, warn};
-use strata_access::{named_scope, scope_name, scope_ranges, toggle_quotas};
-use strata_keys::memcomparable;
+use strata_access::{named_scope, scope_name, toggle_quotas};
 use strata_proto::metapb::Region;
 use strata_proto::stratapb::{MeasureUsageRequest, Quota, UsageReport};
 
 use super::{Leader, WRITE_TIME};
 use crate::calls::CallError;
+use crate::sizes::scope_boundaries;
 
 /// Pause between two rounds.
 const ROUND_PAUSE: Duration = Duration::from_secs(3);
@@ -117,20 +116,7 @@ impl Leader {
         };
         let is_measured = |quota: &&Quota| {
             let scope = quota.scope.clone().unwrap_or_default();
-            let [raw, txn] = scope_ranges(&scope);
-            let encoded = |key: Bytes| {
-                if key.is_empty() {
-                    key
-                } else {
-                    memcomparable::encode(&key).into()
-                }
-            };
-            let raw = if scope.keyspace_id.is_some() {
-                (encoded(raw.0), encoded(raw.1))
-            } else {
-                raw
-            };
-            [raw, (encoded(txn.0), encoded(txn.1))]
+            scope_boundaries(&scope)
                 .iter()
                 .all(|(start, end)| state.directory().scan(start, end).all(has_responded))
         };
