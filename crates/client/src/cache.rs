@@ -76,7 +76,7 @@ impl Cache {
     /// Returns the route of the region that contains `key`.
     pub(crate) fn route(&self, key: &[u8]) -> Option<Arc<Route>> {
         let routes = self.routes.read();
-        let upto: (Bound<&[u8]>, Bound<&[u8]>) = (Bound::Unbounded, Bound::Included(key));
+        let upto = (Bound::Unbounded, Bound::Included(key));
         let (_, route) = routes.range::<[u8], _>(upto).next_back()?;
         route.contains(key).then(|| route.clone())
     }
@@ -89,7 +89,7 @@ impl Cache {
             let (_, route) = routes.last_key_value()?;
             return route.region.end_key.is_empty().then(|| route.clone());
         }
-        let below: (Bound<&[u8]>, Bound<&[u8]>) = (Bound::Unbounded, Bound::Excluded(upper));
+        let below = (Bound::Unbounded, Bound::Excluded(upper));
         let (_, route) = routes.range::<[u8], _>(below).next_back()?;
         reaches_up_to(&route.region, upper).then(|| route.clone())
     }
@@ -99,25 +99,15 @@ impl Cache {
     pub(crate) fn insert(&self, route: Route) -> Arc<Route> {
         let mut routes = self.routes.write();
         let start = route.region.start_key.clone();
-        let end = route.region.end_key.clone();
-        let first_overlap = {
-            let upto: (Bound<&[u8]>, Bound<&[u8]>) = (Bound::Unbounded, Bound::Excluded(&start));
-            routes
-                .range::<[u8], _>(upto)
-                .next_back()
-                .filter(|(_, left)| is_before(&start, &left.region.end_key))
-                .map(|(key, _)| key.clone())
-        };
-        let mut overlapping: Vec<Bytes> = first_overlap.into_iter().collect();
-        overlapping.extend(
-            routes
-                .range(start.clone()..)
-                .take_while(|(key, _)| is_before(key, &end))
-                .map(|(key, _)| key.clone()),
-        );
+        let left = routes.range::<Bytes, _>(..&start).next_back();
+        let left = left.filter(|(_, left)| is_before(&start, &left.region.end_key));
+        let inside = routes.range::<Bytes, _>(&start..);
+        let inside = inside.take_while(|(key, _)| is_before(key, &route.region.end_key));
+        let overlapping =
+            Vec::from_iter(left.into_iter().chain(inside).map(|(key, _)| key.clone()));
         for key in &overlapping {
             let old = &routes[key];
-            if old.region.id == route.region.id && is_older(&route.region, &old.region) {
+            if old.region.id == route.region.id && epoch(&route.region) < epoch(&old.region) {
                 return old.clone();
             }
         }
@@ -223,14 +213,10 @@ impl Cache {
     }
 }
 
-/// Returns whether `candidate` has an older epoch than `known`.
-fn is_older(candidate: &metapb::Region, known: &metapb::Region) -> bool {
-    let epoch = |region: &metapb::Region| {
-        let epoch = region.region_epoch.unwrap_or_default();
-        (epoch.version, epoch.conf_ver)
-    };
-    let (candidate, known) = (epoch(candidate), epoch(known));
-    candidate.0 < known.0 || (candidate.0 == known.0 && candidate.1 < known.1)
+/// Returns the parts of a region's epoch, in the order in which they are compared.
+fn epoch(region: &metapb::Region) -> (u64, u64) {
+    let epoch = region.region_epoch.unwrap_or_default();
+    (epoch.version, epoch.conf_ver)
 }
 
 #[cfg(test)]

@@ -41,24 +41,18 @@ pub(crate) fn denial(status: &tonic::Status) -> Option<Error> {
 
 /// Returns whether a call failed while connecting, so that the node never processed the request.
 pub(crate) fn was_never_sent(status: &tonic::Status) -> bool {
-    is_caused_by::<tonic::ConnectError>(status)
+    causes(status).any(|error| error.is::<tonic::ConnectError>())
 }
 
 /// Returns whether HTTP/2 reset the stream or closed the connection. In that case the status code
 /// does not come from the service, and the call may have been executed.
 pub(crate) fn is_http2_error(status: &tonic::Status) -> bool {
-    is_caused_by::<h2::Error>(status)
+    causes(status).any(|error| error.is::<h2::Error>())
 }
 
-fn is_caused_by<E: std::error::Error + 'static>(status: &tonic::Status) -> bool {
-    let mut cause = std::error::Error::source(status);
-    while let Some(error) = cause {
-        if error.is::<E>() {
-            return true;
-        }
-        cause = error.source();
-    }
-    false
+/// Returns the chain of errors behind a status, which ends with the root cause.
+fn causes(status: &tonic::Status) -> impl Iterator<Item = &(dyn std::error::Error + 'static)> {
+    std::iter::successors(std::error::Error::source(status), |&error| error.source())
 }
 
 /// Returns whether a call failed because the node belongs to another cluster.
@@ -81,15 +75,11 @@ pub(crate) fn cause_of(status: &tonic::Status) -> String {
     if text.is_empty() {
         text = format!("{:?}", status.code());
     }
-    if status.code() == tonic::Code::Unknown || status.code() == tonic::Code::Unavailable {
-        let mut cause = std::error::Error::source(status);
-        while let Some(error) = cause {
-            let cause_text = error.to_string();
-            if error.source().is_none() && !text.contains(&cause_text) {
-                text = format!("{text}: {cause_text}");
-            }
-            cause = error.source();
-        }
+    if [tonic::Code::Unknown, tonic::Code::Unavailable].contains(&status.code())
+        && let Some(root) = causes(status).last().map(ToString::to_string)
+        && !text.contains(&root)
+    {
+        text = format!("{text}: {root}");
     }
     text
 }

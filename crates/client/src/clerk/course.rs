@@ -211,15 +211,11 @@ impl Sessions {
     /// Records that the operation was executed. `executed_in` is the ID of the region that executed
     /// it.
     fn on_executed(&mut self, executed_in: u64) {
-        let home = self.bound.as_ref().map(|bound| bound.region_id);
-        if home != Some(executed_in) {
+        let Some(bound) = self.bound.take_if(|bound| bound.region_id == executed_in) else {
             self.drop_session();
             return;
-        }
-        self.in_doubt = false;
-        let Some(bound) = self.bound.take() else {
-            return;
         };
+        self.in_doubt = false;
         if let Some(session) = self.by_region.get_mut(&bound.region_id)
             && session.id == bound.session_id
         {
