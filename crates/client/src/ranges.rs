@@ -18,7 +18,7 @@ use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use std::cmp::Ordering::{Greater, Less};
 use std::sync::Arc;
-use strata_keys::{is_before, prefix_end};
+use strata_keys::{is_before, prefix_end, range_contains};
 use strata_proto::kvrpcpb;
 
 /// Row limit for the first page of a client's first scan.
@@ -88,7 +88,7 @@ pub struct Checksum {
 }
 
 /// Rejects a range whose end precedes its start.
-fn check_range(start: &Bytes, end: &Bytes) -> Result<()> {
+pub(crate) fn check_range(start: &[u8], end: &[u8]) -> Result<()> {
     if !end.is_empty() && end < start {
         return Err(Error::InvalidArgument(
             "the end key precedes the start key: swap them".into(),
@@ -187,12 +187,17 @@ impl RawClient {
                     self.core.route(&position, &mut budget).await?
                 };
                 let (low, high) = self.keys.clip(&route.region, &start, &end)?;
-                let request = page_request(self.keys.range(&low, &high), limit, scan.reverse);
+                let range = self.keys.range(&low, &high);
                 let request = kvrpcpb::RawScanRequest {
+                    start_key: range.start_key,
+                    end_key: range.end_key,
+                    limit: u32::try_from(limit).unwrap_or(u32::MAX),
+                    reverse: scan.reverse,
                     key_only: scan.keys_only,
                     strata_need_ttl,
                     strata_whole_range: Some(Box::new(whole_range.clone())),
-                    ..request
+                    strata_max_response_bytes: PAGE_BYTES_MAX,
+                    ..Default::default()
                 };
                 match self.page(&route, request, &mut budget).await {
                     Ok(Some(page)) => break (low, high, page),
@@ -245,13 +250,16 @@ impl RawClient {
     async fn page(
         &self,
         route: &Arc<Route>,
-        request: kvrpcpb::RawScanRequest,
+        mut request: kvrpcpb::RawScanRequest,
         budget: &mut RetryBudget,
     ) -> Result<Option<kvrpcpb::RawScanResponse>> {
         let limit = request.limit as usize;
         let reverse = request.reverse;
-        let (start, end) = (request.start_key.clone(), request.end_key.clone());
-        let (low, high) = if reverse { (end, start) } else { (start, end) };
+        let (low, high) = (request.start_key.clone(), request.end_key.clone());
+        // On the wire, a reverse scan starts at the upper bound.
+        if reverse {
+            std::mem::swap(&mut request.start_key, &mut request.end_key);
+        }
         let response = self
             .core
             .attempt(route, Kind::Read, budget, |call: Call| {
@@ -267,7 +275,7 @@ impl RawClient {
         let Some(response) = response else {
             return Ok(None);
         };
-        let in_range = |key: &Bytes| *key >= low && (high.is_empty() || *key < high);
+        let in_range = |key: &Bytes| range_contains(&low, &high, key);
         check_page(&response.kvs, limit, reverse, in_range).map_err(Error::Malformed)?;
         Ok(Some(response))
     }
@@ -349,20 +357,6 @@ impl RawClient {
             }
         }
         Ok(())
-    }
-}
-
-/// Builds the request for one page of a range within a region.
-fn page_request(range: kvrpcpb::KeyRange, limit: usize, reverse: bool) -> kvrpcpb::RawScanRequest {
-    let (low, high) = (range.start_key, range.end_key);
-    let (start_key, end_key) = if reverse { (high, low) } else { (low, high) };
-    kvrpcpb::RawScanRequest {
-        start_key,
-        end_key,
-        limit: u32::try_from(limit).unwrap_or(u32::MAX),
-        reverse,
-        strata_max_response_bytes: PAGE_BYTES_MAX,
-        ..Default::default()
     }
 }
 

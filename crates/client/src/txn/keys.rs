@@ -5,6 +5,7 @@
 
 use super::{ApiVersion, TxnError, TxnResult};
 use crate::error::first_line;
+use crate::ranges::check_range;
 use crate::{Keyspace, Scan};
 use bytes::Bytes;
 use strata_keys::{Mode, PREFIX_BYTES, TXN_V2_END, memcomparable};
@@ -65,11 +66,7 @@ impl ApiVersion {
 
     /// Returns the key range between two user keys. An empty `end` means the end of the key space.
     pub(super) fn range(self, start: &[u8], end: &[u8]) -> TxnResult<KeyRange> {
-        if !end.is_empty() && end < start {
-            return Err(TxnError::InvalidArgument(
-                "the end key precedes the start key: swap them".into(),
-            ));
-        }
+        check_range(start, end)?;
         let end = match (end, self) {
             ([], Self::V2AllKeyspaces) => Bytes::from_static(V2_ALL_END),
             ([], _) => self

@@ -3,6 +3,7 @@
 use super::attempts::Attempts;
 use super::{TxnClient, TxnResult};
 use crate::Timestamp;
+use crate::ranges::successor;
 use bytes::Bytes;
 use std::time::Duration;
 use strata_proto::kvrpcpb::ScanLockRequest;
@@ -34,7 +35,7 @@ impl TxnClient {
             context: None,
             max_version: now,
             start_key: key.clone(),
-            end_key: [&key[..], &[0][..]].concat().into(),
+            end_key: successor(&key),
             limit: 1,
         };
         let response = attempts.send_to(&key, request).await?;
