@@ -17,51 +17,46 @@ use strata_proto::kvrpcpb;
 /// Row limit for the first page of a scan.
 const PAGE_ROWS_FIRST: usize = 256;
 
-/// Visits a range region by region.
-pub(super) trait Walk: Sized {
-    /// Returns the position at which a scan of this range starts.
-    fn position(&self, reverse: bool) -> Position;
-
-    /// Splits this range at the boundary of the region where the scan starts. Returns the part
-    /// within that region, and the remaining part, if any.
-    fn split(&self, route: &Route, reverse: bool) -> TxnResult<(Self, Option<Self>)>;
+/// Returns the position at which a scan of a range starts.
+pub(super) fn first_position(range: &KeyRange, reverse: bool) -> Position {
+    match reverse {
+        true if range.end.is_empty() => Position::Before(Bytes::new()),
+        true => Position::Before(encode(&range.end)),
+        false => Position::At(encode(&range.start)),
+    }
 }
 
-impl Walk for KeyRange {
-    fn position(&self, reverse: bool) -> Position {
-        match reverse {
-            true if self.end.is_empty() => Position::Before(Bytes::new()),
-            true => Position::Before(encode(&self.end)),
-            false => Position::At(encode(&self.start)),
-        }
+/// Splits a range at the boundary of the region where its scan starts. Returns the part within that
+/// region, and the remaining part, if any.
+pub(super) fn split_at_region(
+    range: &KeyRange,
+    route: &Route,
+    reverse: bool,
+) -> TxnResult<(KeyRange, Option<KeyRange>)> {
+    let region = &route.region;
+    let boundary = if reverse {
+        &region.start_key
+    } else {
+        &region.end_key
+    };
+    // Past the last keyspace, a region boundary may be a raw key instead of an encoded one.
+    let is_before = |end: &Bytes| match end == V2_ALL_END {
+        true => boundary < end,
+        false => *boundary < encode(end),
+    };
+    let is_inside =
+        *boundary > encode(&range.start) && (range.end.is_empty() || is_before(&range.end));
+    if !is_inside {
+        return Ok((range.clone(), None));
     }
-
-    fn split(&self, route: &Route, reverse: bool) -> TxnResult<(Self, Option<Self>)> {
-        let region = &route.region;
-        let boundary = if reverse {
-            &region.start_key
-        } else {
-            &region.end_key
-        };
-        // Past the last keyspace, a region boundary may be a raw key instead of an encoded one.
-        let is_before = |end: &Bytes| match end == V2_ALL_END {
-            true => boundary < end,
-            false => *boundary < encode(end),
-        };
-        let is_inside =
-            *boundary > encode(&self.start) && (self.end.is_empty() || is_before(&self.end));
-        if !is_inside {
-            return Ok((self.clone(), None));
-        }
-        let (mut lower, mut upper) = (self.clone(), self.clone());
-        upper.start = decode(boundary)?;
-        lower.end = upper.start.clone();
-        Ok(if reverse {
-            (upper, Some(lower))
-        } else {
-            (lower, Some(upper))
-        })
-    }
+    let (mut lower, mut upper) = (range.clone(), range.clone());
+    upper.start = decode(boundary)?;
+    lower.end = upper.start.clone();
+    Ok(if reverse {
+        (upper, Some(lower))
+    } else {
+        (lower, Some(upper))
+    })
 }
 
 impl Snapshot {
@@ -161,8 +156,10 @@ impl Pages<'_> {
             attempts
                 .wait_for(locks, Some(self.snapshot.version))
                 .await?;
-            let route = attempts.locate(self.range.position(reverse)).await?;
-            let (part, rest) = self.range.split(&route, reverse)?;
+            let route = attempts
+                .locate(first_position(&self.range, reverse))
+                .await?;
+            let (part, rest) = split_at_region(&self.range, &route, reverse)?;
             let limit = self.page_rows.min(self.left);
             let mut request = self.request(&part, limit);
             request.strata_need_commit_ts = need_commit_ts;
@@ -266,8 +263,8 @@ impl TxnClient {
         let mut next = Some(self.api.range(start, end)?);
         let mut attempts = Attempts::new(self);
         while let Some(range) = next.as_ref().filter(|range| !range.is_empty()) {
-            let route = attempts.locate(range.position(false)).await?;
-            let (part, rest) = range.split(&route, false)?;
+            let route = attempts.locate(first_position(range, false)).await?;
+            let (part, rest) = split_at_region(range, &route, false)?;
             let request = kvrpcpb::DeleteRangeRequest {
                 start_key: part.start,
                 end_key: part.end,

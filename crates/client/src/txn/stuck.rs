@@ -3,7 +3,7 @@
 use super::attempts::Attempts;
 use super::keys::KeyRange;
 use super::resolve::is_pessimistic;
-use super::scan::Walk;
+use super::scan::{first_position, split_at_region};
 use super::{ApiVersion, TxnClient, TxnError, TxnResult};
 use crate::Timestamp;
 use crate::ranges::successor;
@@ -196,8 +196,8 @@ impl TxnClient {
         };
         let (mut attempts, mut limit) = (Attempts::new(self), PAGE_LOCKS);
         loop {
-            let route = attempts.locate(range.position(false)).await?;
-            let (part, later) = range.split(&route, false)?;
+            let route = attempts.locate(first_position(&range, false)).await?;
+            let (part, later) = split_at_region(&range, &route, false)?;
             let request = ScanLockRequest {
                 context: None,
                 max_version,

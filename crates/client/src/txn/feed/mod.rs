@@ -37,6 +37,7 @@ use super::attempts::Attempts;
 use super::{TxnClient, TxnError, TxnResult};
 use cursors::{Cursors, Span, intersection, union};
 pub(super) use held::{HeldSurveys, Wake};
+use regions::Reading;
 
 /// Receives the pages of a round, in the order in which they must be replayed.
 pub trait Sink {
@@ -251,8 +252,8 @@ impl Feed {
             records_max: self.options.page_records_max,
             ..ChangesRequest::default()
         };
-        let resolved_ts = self
-            .read_regions(round, request.clone(), quiet, sink)
+        let resolved_ts = Reading::new(self, round, request.clone(), quiet)
+            .run(sink)
             .await?;
         let list = join(self.new_erasures(), after_reads).await.0?;
         round.erasures = list.erasures;
@@ -275,7 +276,8 @@ impl Feed {
                     all_versions: self.options.recopies_all_versions,
                     ..request.clone()
                 };
-                self.read_regions(round, recopy, BTreeSet::new(), sink)
+                Reading::new(self, round, recopy, BTreeSet::new())
+                    .run(sink)
                     .await?;
             }
         }

@@ -72,21 +72,8 @@ impl Job {
     }
 }
 
-impl Feed {
-    /// Passes all pages of a request to the sink, and returns the lowest resolved timestamp of the regions.
-    pub(super) async fn read_regions<S: Sink>(
-        &self,
-        round: &mut Round,
-        request: ChangesRequest,
-        quiet: BTreeSet<Bytes>,
-        sink: &mut S,
-    ) -> Result<u64, Stop<S::Error>> {
-        Reading::new(self, round, request, quiet).run(sink).await
-    }
-}
-
 /// One pass over the ranges of a request.
-struct Reading<'a> {
+pub(super) struct Reading<'a> {
     feed: &'a Feed,
     round: &'a mut Round,
     request: ChangesRequest,
@@ -104,7 +91,7 @@ struct Reading<'a> {
 }
 
 impl<'a> Reading<'a> {
-    fn new(
+    pub(super) fn new(
         feed: &'a Feed,
         round: &'a mut Round,
         request: ChangesRequest,
@@ -129,7 +116,8 @@ impl<'a> Reading<'a> {
         }
     }
 
-    async fn run<S: Sink>(mut self, sink: &mut S) -> Result<u64, Stop<S::Error>> {
+    /// Passes all pages of the request to the sink, and returns the lowest resolved timestamp of the regions.
+    pub(super) async fn run<S: Sink>(mut self, sink: &mut S) -> Result<u64, Stop<S::Error>> {
         let (mut restarts, mut timeouts) = (0, Vec::<TxnError>::new());
         while restarts < RESTARTS_MAX {
             self.start_jobs().await?;
