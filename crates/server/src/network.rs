@@ -54,7 +54,7 @@ impl Network {
             ),
             snapshots: SnapshotLink::new(
                 connections.clone(),
-                (&config.snapshot, config.transport.clone()),
+                &config.snapshot,
                 snapshots,
                 metrics.clone(),
                 logger.clone(),

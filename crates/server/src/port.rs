@@ -30,7 +30,7 @@ use crate::services::health::HealthService;
 use crate::services::stores::TransportService;
 use crate::services::tools::ToolService;
 use crate::tikv::TikvService;
-use crate::transport::{ExchangeServer, HandshakeAcceptor, SnapshotServer};
+use crate::transport::{ExchangeServer, SnapshotServer};
 
 /// The running parts of a node, which its services call.
 pub struct Backend {
@@ -70,7 +70,6 @@ impl Backend {
     /// Builds the services of the node's port.
     pub fn port(&self) -> Port<'_> {
         let (store, network) = (&self.host.store, &self.network);
-        let limit = self.config.server.max_message_size.bytes();
         let (control, cluster) = (&self.control, self.control.cluster());
         let (connections, metrics) = (&network.connections, &network.metrics);
         let waits = metrics.request_memory_waits.clone();
@@ -118,28 +117,16 @@ impl Backend {
             stopping: self.stopping.clone(),
             control: control.clone(),
         };
-        let acceptor = HandshakeAcceptor {
-            cluster: cluster.clone(),
-            transport: network.raft.clone(),
-            logger: network.logger.clone(),
-            refusals: Arc::default(),
-        };
-        let handshake_time = self.config.transport.handshake_time;
         let exchange = ExchangeServer {
-            acceptor: acceptor.clone(),
+            transport: network.raft.clone(),
             store: store.clone(),
             control: control.clone(),
-            metrics: metrics.clone(),
-            logger: network.logger.clone(),
-            handshake_time,
-            frame_bytes_max: limit,
             stopping: self.stopping.clone(),
         };
         let transport = TransportService {
             snapshots: SnapshotServer {
-                acceptor,
+                transport: network.raft.clone(),
                 snapshots: network.snapshots.clone(),
-                handshake_time,
             },
             control: control.clone(),
         };

@@ -1,13 +1,11 @@
-//! Sends and receives the handshake that opens every stream between two stores. [`Cluster`] builds
-//! and checks the handshake messages. That work runs on a blocking thread, because it syncs records
-//! to disk.
+//! Sends and receives the handshake that opens every stream between two stores.
+//! [`Cluster`](strata_control::Cluster) builds and checks the handshake messages. That work runs on
+//! a blocking thread, because it syncs records to disk.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use parking_lot::Mutex;
-use slog::{Logger, warn};
-use strata_control::Cluster;
+use slog::warn;
 use strata_control::membership::{Cause, HandshakeError, Refusal};
 use strata_proto::stratapb::{StoreHello, StoreReply};
 use tokio::task::spawn_blocking;
@@ -58,17 +56,8 @@ pub(super) fn one_line(text: &str) -> String {
     text.replace(char::is_control, " ")
 }
 
-/// Checks the handshakes of other stores.
-#[derive(Clone)]
-pub(crate) struct HandshakeAcceptor {
-    pub(crate) cluster: Arc<Cluster>,
-    pub(crate) transport: Arc<RaftTransport>,
-    pub(crate) logger: Logger,
-    pub(crate) refusals: Arc<Refusals>,
-}
-
-impl HandshakeAcceptor {
-    /// Returns the response to a handshake, which may be a refusal.
+impl RaftTransport {
+    /// Returns the response to another store's handshake, which may be a refusal.
     pub(super) async fn accept(&self, hello: &StoreHello) -> StoreReply {
         let mut reply = self.check(hello).await;
         reply.refusal = one_line(&reply.refusal);
@@ -76,7 +65,7 @@ impl HandshakeAcceptor {
             self.refusals.forget(hello.store_id);
             // The store that sent the handshake is alive, so reconnect to it now instead of backing
             // off.
-            self.transport.poke(hello.store_id);
+            self.queue(hello.store_id).poke();
         } else if self.refusals.is_new(hello.store_id, &reply.refusal) {
             warn!(self.logger, "rejected a store";
                 "peer_store" => hello.store_id, "address" => &hello.address,
@@ -87,8 +76,8 @@ impl HandshakeAcceptor {
 
     async fn check(&self, hello: &StoreHello) -> StoreReply {
         let (cluster, mut heard) = (self.cluster.clone(), Vec::new());
-        if let Some(running) = self.transport.running.get() {
-            let time = self.transport.config.handshake_time / 2;
+        if let Some(running) = self.running.get() {
+            let time = self.config.handshake_time / 2;
             heard = (cluster.inquire_hello(running.control.host(), hello, time)).await;
         }
         let hello = hello.clone();
@@ -108,7 +97,7 @@ pub(super) fn refusal(reason: &str) -> StoreReply {
 /// The last logged refusal for each store. A refused store retries every second, so a repeated
 /// refusal is not logged again.
 #[derive(Default)]
-pub(crate) struct Refusals(Mutex<BTreeMap<u64, String>>);
+pub(super) struct Refusals(Mutex<BTreeMap<u64, String>>);
 
 impl Refusals {
     /// Maximum number of stores whose last refusal is remembered. A limit is needed because a store

@@ -41,7 +41,6 @@ use crate::metrics::ServerMetrics;
 #[cfg(test)]
 pub(crate) use frames::messages_between;
 pub use frames::{EMPTY_FRAME, FrameError, FrameReader, PREFACE, Ping, put_frame, put_messages};
-pub(crate) use handshake::HandshakeAcceptor;
 pub(crate) use receiver::ExchangeServer;
 pub use snapshot::Attached;
 pub(crate) use snapshot::{
@@ -49,9 +48,10 @@ pub(crate) use snapshot::{
 };
 pub use snapshot::{RegionSnapshots, SnapshotStreams, SnapshotTransfer};
 
+use handshake::Refusals;
 use queue::MessageQueue;
 
-/// The sending side, shared by the store's threads and the sender tasks.
+/// The state that the store's threads, the sender tasks and the incoming streams share.
 pub(crate) struct RaftTransport {
     cluster: Arc<Cluster>,
     connections: Arc<Connections>,
@@ -62,6 +62,7 @@ pub(crate) struct RaftTransport {
     logger: Logger,
     runtime: Handle,
     queues: Mutex<BTreeMap<u64, Arc<MessageQueue>>>,
+    refusals: Refusals,
     running: OnceLock<Running>,
 }
 
@@ -90,6 +91,7 @@ impl RaftTransport {
             logger,
             runtime,
             queues: Mutex::new(BTreeMap::new()),
+            refusals: Refusals::default(),
             running: OnceLock::new(),
         })
     }
@@ -131,11 +133,6 @@ impl RaftTransport {
                 _ = stopping.changed() => return,
             }
         }
-    }
-
-    /// Makes the sender for a store reconnect immediately if it is backing off.
-    pub(crate) fn poke(&self, store_id: u64) {
-        self.queue(store_id).poke();
     }
 
     /// Sends a pulse to a store. Never blocks.

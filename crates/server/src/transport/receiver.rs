@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use prost::Message as _;
-use slog::{Logger, debug, info};
+use slog::{debug, info};
 use strata_control::Control;
 use strata_control::membership::boot_of;
 use strata_net::{ReadHalf, Socket, WriteHalf};
@@ -28,12 +28,12 @@ use tokio::io::AsyncWriteExt;
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
 
+use super::RaftTransport;
 use super::frames::{
     Assembly, EMPTY_FRAME, FrameError, FrameReader, Ping, messages_between, pulse_of_frame,
     put_frame,
 };
-use super::handshake::{HANDSHAKE_BYTES_MAX, HandshakeAcceptor, refusal};
-use crate::metrics::ServerMetrics;
+use super::handshake::{HANDSHAKE_BYTES_MAX, refusal};
 
 /// The allowed range of `transport.keepalive`.
 const KEEPALIVE_MIN: Duration = Duration::from_millis(100);
@@ -45,14 +45,9 @@ const SILENT_PINGS_MAX: u32 = 5;
 /// Serves incoming Raft message streams.
 #[derive(Clone)]
 pub(crate) struct ExchangeServer {
-    pub(crate) acceptor: HandshakeAcceptor,
+    pub(crate) transport: Arc<RaftTransport>,
     pub(crate) store: StoreHandle,
     pub(crate) control: Arc<Control>,
-    pub(crate) metrics: Arc<ServerMetrics>,
-    pub(crate) logger: Logger,
-    pub(crate) handshake_time: Duration,
-    /// Maximum size of a frame, in bytes.
-    pub(crate) frame_bytes_max: usize,
     pub(crate) stopping: watch::Receiver<bool>,
 }
 
@@ -82,24 +77,24 @@ impl ExchangeServer {
         match ended {
             Ok(()) => {}
             Err(FrameError::Closed) => {
-                debug!(self.logger, "inbound store stream closed");
+                debug!(self.transport.logger, "inbound store stream closed");
             }
             Err(error) => {
-                self.metrics.connections_failed.inc();
-                debug!(self.logger, "inbound store stream failed"; "reason" => %error);
+                self.transport.metrics.connections_failed.inc();
+                debug!(self.transport.logger, "inbound store stream failed"; "reason" => %error);
             }
         }
     }
 
     async fn take(&self, socket: Socket, denied: Option<String>) -> Result<(), FrameError> {
-        let time_limit = self.handshake_time;
+        let time_limit = self.transport.config.handshake_time;
         let stream = timeout(time_limit, self.handshake(socket, denied))
             .await
             .map_err(|_| FrameError::Silent(time_limit))??;
         let Some(stream) = stream else {
             return Ok(());
         };
-        info!(self.logger, "inbound store stream established"; "peer_store" => stream.store_id);
+        info!(self.transport.logger, "inbound store stream established"; "peer_store" => stream.store_id);
         self.receive(stream).await
     }
 
@@ -114,7 +109,7 @@ impl ExchangeServer {
         frames.preface().await?;
         let hello = StoreHello::decode(frames.next(HANDSHAKE_BYTES_MAX).await?)?;
         let reply = match denied {
-            None => self.acceptor.accept(&hello).await,
+            None => self.transport.accept(&hello).await,
             Some(reason) => refusal(&reason),
         };
         let accepted = reply.refusal.is_empty();
@@ -138,7 +133,8 @@ impl ExchangeServer {
 
     /// Delivers messages, and sends pongs.
     async fn receive(&self, mut stream: AcceptedStream) -> Result<(), FrameError> {
-        let to_store_id = self.acceptor.cluster.store_id;
+        let to_store_id = self.transport.cluster.store_id;
+        let frame_bytes_max = self.transport.message_bytes_max;
         let pause = stream.keepalive / 2;
         let mut pongs = interval_at(Instant::now() + pause, pause);
         pongs.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -148,7 +144,7 @@ impl ExchangeServer {
             let frame = tokio::select! {
                 biased;
                 _ = pongs.tick() => {
-                    let cluster = &self.acceptor.cluster;
+                    let cluster = &self.transport.cluster;
                     let refusal = cluster.stream_refusal(stream.store_id, stream.level, stream.boot);
                     if let Some(refusal) = refusal {
                         return Err(FrameError::Refused(refusal.reason));
@@ -165,7 +161,7 @@ impl ExchangeServer {
                     }
                     continue;
                 }
-                frame = stream.frames.next(self.frame_bytes_max) => frame?,
+                frame = stream.frames.next(frame_bytes_max) => frame?,
             };
             if let Some(ping) = Ping::of_frame(&frame) {
                 if let Some(wall_ms) = ping.wall_ms {
@@ -180,11 +176,11 @@ impl ExchangeServer {
                 self.control.on_pulse(stream.store_id, pulse);
                 continue;
             }
-            let Some(frame) = assembly.add(frame, self.frame_bytes_max)? else {
+            let Some(frame) = assembly.add(frame, frame_bytes_max)? else {
                 continue;
             };
             let (fitting, refused) = messages_between(frame, stream.store_id, to_store_id)?;
-            self.metrics.transport_refused.inc_by(refused);
+            self.transport.metrics.transport_refused.inc_by(refused);
             if !fitting.is_empty() {
                 self.store.deliver(fitting);
             }

@@ -2,7 +2,6 @@
 //! receiver.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use strata_proto::stratapb::{
     SnapshotFrame, SnapshotReply, snapshot_frame::Frame, snapshot_reply::Reply,
@@ -13,14 +12,13 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{SnapshotReplyStream, SnapshotStreams};
-use crate::transport::HandshakeAcceptor;
+use crate::transport::RaftTransport;
 
 /// Serves `SendSnapshot`.
 #[derive(Clone)]
 pub(crate) struct SnapshotServer {
-    pub(crate) acceptor: HandshakeAcceptor,
+    pub(crate) transport: Arc<RaftTransport>,
     pub(crate) snapshots: Arc<dyn SnapshotStreams>,
-    pub(crate) handshake_time: Duration,
 }
 
 impl SnapshotServer {
@@ -31,7 +29,7 @@ impl SnapshotServer {
         request: Request<Streaming<SnapshotFrame>>,
     ) -> Result<Response<SnapshotReplyStream>, Status> {
         let mut frames = request.into_inner();
-        let first = timeout(self.handshake_time, frames.message())
+        let first = timeout(self.transport.config.handshake_time, frames.message())
             .await
             .map_err(|_| Status::deadline_exceeded("the stream sent no handshake"))??;
         let Some(Frame::Hello(hello)) = first.and_then(|frame| frame.frame) else {
@@ -39,7 +37,7 @@ impl SnapshotServer {
                 "the first frame must be a handshake",
             ));
         };
-        let reply = self.acceptor.accept(&hello).await;
+        let reply = self.transport.accept(&hello).await;
         if !reply.refusal.is_empty() {
             return Err(Status::failed_precondition(reply.refusal));
         }

@@ -42,8 +42,8 @@ use tonic::Status;
 use tonic::codegen::BoxStream;
 
 use super::RaftTransport;
+use crate::config::SnapshotConfig;
 use crate::config::settings::transfer_options;
-use crate::config::{SnapshotConfig, TransportConfig};
 use crate::connections::Connections;
 use crate::metrics::ServerMetrics;
 
@@ -146,7 +146,6 @@ pub trait SnapshotStreams: Send + Sync + 'static {
 /// Sends and receives the snapshots of one node.
 pub(crate) struct SnapshotLink<F: FileStore> {
     connections: Arc<Connections>,
-    transport: TransportConfig,
     options: TransferOptions,
     manager: SnapshotManager<F>,
     rate: Mutex<RateLimit>,
@@ -175,7 +174,7 @@ impl<F: FileStore> SnapshotLink<F> {
     /// Creates a link. Until `attach` is called, the link queues snapshots without sending them.
     pub(crate) fn new(
         connections: Arc<Connections>,
-        (config, transport): (&SnapshotConfig, TransportConfig),
+        config: &SnapshotConfig,
         manager: SnapshotManager<F>,
         metrics: Arc<ServerMetrics>,
         logger: Logger,
@@ -184,7 +183,6 @@ impl<F: FileStore> SnapshotLink<F> {
         let concurrent = config.max_concurrent as usize;
         Arc::new(SnapshotLink {
             connections,
-            transport,
             options: transfer_options(config),
             manager,
             rate: Mutex::new(RateLimit::new(config.rate_limit.0)),

@@ -317,7 +317,8 @@ impl<'a, F: FileStore> Outgoing<'a, F> {
             }
         };
         let silent = |_| SendError::Broken("the stream was closed".to_owned());
-        let result = timeout(self.link.transport.handshake_time, listen).await;
+        let config = &self.link.connections.connector.config;
+        let result = timeout(config.handshake_time, listen).await;
         result.unwrap_or_else(silent)
     }
 
@@ -363,7 +364,7 @@ impl<'a, F: FileStore> Outgoing<'a, F> {
     ) -> Result<(mpsc::Sender<SnapshotFrame>, Streaming<SnapshotReply>), SendError> {
         let (link, store_id) = (self.link, self.to_store_id);
         let broken = |reason: &str| SendError::Broken(reason.to_owned());
-        let config = &link.transport;
+        let config = &link.connections.connector.config;
         let address = link.connections.cluster.address(store_id);
         let channel = address.and_then(|address| link.connections.connector.channel(&address));
         let channel = channel.ok_or_else(|| broken("the store has no valid address"))?;

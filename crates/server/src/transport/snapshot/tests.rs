@@ -23,7 +23,6 @@ use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
 use tonic::{Request, Response, Streaming};
 
 use super::super::snapshot::SnapshotServer;
-use super::super::{HandshakeAcceptor, handshake};
 use super::*;
 use crate::config::{Config, Size};
 
@@ -93,7 +92,6 @@ impl Node {
         let addresses: BTreeMap<_, _> = addresses
             .map(|(id, address)| (id, address.to_owned()))
             .into();
-        let transport = config.transport.clone();
         let connections = Connections::in_memory(store_id, addresses, config);
         let manager = SnapshotManager::open(files.clone(), 1 << 30).unwrap();
         let metrics = Arc::new(ServerMetrics::default());
@@ -101,7 +99,7 @@ impl Node {
         let runtime = Handle::current();
         let link = SnapshotLink::new(
             connections.clone(),
-            (&config.snapshot, transport.clone()),
+            &config.snapshot,
             manager.clone(),
             metrics.clone(),
             logger.clone(),
@@ -120,25 +118,17 @@ impl Node {
             store: store.clone(),
             stopping: stop.subscribe(),
         });
-        let handshake_time = transport.handshake_time;
         let raft = RaftTransport::new(
             connections.clone(),
             1 << 20,
             metrics.clone(),
-            logger.clone(),
+            logger,
             runtime,
         );
-        let acceptor = HandshakeAcceptor {
-            cluster: connections.cluster.clone(),
-            transport: raft,
-            logger,
-            refusals: Arc::new(handshake::Refusals::default()),
-        };
         Node {
             server: SnapshotServer {
-                acceptor,
+                transport: raft,
                 snapshots: link.clone(),
-                handshake_time,
             },
             link,
             store,
