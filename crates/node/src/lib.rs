@@ -278,7 +278,7 @@ impl Node {
         let connections = network.connections.clone();
         let reports = Arc::new(StoreReports::default());
         let dependencies = Dependencies {
-            transport: network.transport(),
+            transport: Arc::new(network.clone()),
             reports: reports.clone(),
             system: Arc::new(SchedulerMachine::new(layout.clone())),
             logger: logger.clone(),

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use slog::Logger;
 use strata_control::{Cluster, Control};
+use strata_proto::raft_serverpb::RaftMessage;
 use strata_raftstore::{StoreHandle, Transport};
 use strata_storage::snapshot::{FileStore, SnapshotManager};
 use tokio::runtime::Handle;
@@ -13,11 +14,10 @@ use crate::config::Config;
 use crate::connections::{Connections, Connector};
 use crate::metrics::ServerMetrics;
 use crate::security::Callers;
-use crate::transport::{
-    Attached, AttachedStore, NodeTransport, RaftTransport, SnapshotLink, SnapshotStreams,
-};
+use crate::transport::{Attached, AttachedStore, RaftTransport, SnapshotLink, SnapshotStreams};
 
 /// The part of a node that exists before its store, because the store sends through it.
+#[derive(Clone)]
 pub struct Network {
     /// The channels for calls to other nodes.
     pub connections: Arc<Connections>,
@@ -66,14 +66,6 @@ impl Network {
         }
     }
 
-    /// Returns the transport through which the store sends its messages and snapshots.
-    pub fn transport(&self) -> Arc<dyn Transport> {
-        Arc::new(NodeTransport {
-            raft: self.raft.clone(),
-            snapshots: self.snapshots.clone(),
-        })
-    }
-
     /// Connects the running store to the other stores, until `stopping` changes.
     pub fn start(
         &self,
@@ -89,5 +81,15 @@ impl Network {
             stopping: stopping.clone(),
         });
         self.raft.start(store, control, stopping);
+    }
+}
+
+impl Transport for Network {
+    fn send(&self, to_store_id: u64, messages: Vec<RaftMessage>) {
+        self.raft.send(to_store_id, messages);
+    }
+
+    fn send_snapshot(&self, to_store_id: u64, message: RaftMessage) {
+        self.snapshots.clone().send(to_store_id, message);
     }
 }

@@ -43,9 +43,7 @@ pub(crate) use frames::messages_between;
 pub use frames::{EMPTY_FRAME, FrameError, FrameReader, PREFACE, Ping, put_frame, put_messages};
 pub(crate) use receiver::ExchangeServer;
 pub use snapshot::Attached;
-pub(crate) use snapshot::{
-    AttachedStore, NodeTransport, SnapshotLink, SnapshotReplyStream, SnapshotServer,
-};
+pub(crate) use snapshot::{AttachedStore, SnapshotLink, SnapshotReplyStream, SnapshotServer};
 pub use snapshot::{RegionSnapshots, SnapshotStreams, SnapshotTransfer};
 
 use handshake::Refusals;
@@ -156,11 +154,9 @@ impl RaftTransport {
             })
             .clone()
     }
-}
 
-impl RaftTransport {
     /// Queues messages for a store. Never blocks.
-    fn send(&self, to_store_id: u64, messages: Vec<RaftMessage>) {
+    pub(crate) fn send(&self, to_store_id: u64, messages: Vec<RaftMessage>) {
         if !self.cluster.is_member(to_store_id) {
             self.metrics.transport_refused.inc_by(messages.len() as u64);
             return;

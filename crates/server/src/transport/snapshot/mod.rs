@@ -33,7 +33,7 @@ use strata_proto::metapb::Peer;
 use strata_proto::raft_serverpb::RaftMessage;
 use strata_proto::stratapb::{SnapshotFrame, SnapshotMeta, SnapshotReply};
 use strata_raftstore::{
-    RateLimit, ReceiveSlots, SnapshotGrant, StoreHandle, TransferOptions, Transport, stop_process,
+    RateLimit, ReceiveSlots, SnapshotGrant, StoreHandle, TransferOptions, stop_process,
 };
 use strata_storage::snapshot::{FileStore, SnapshotError, SnapshotManager};
 use tokio::runtime::Handle;
@@ -41,7 +41,6 @@ use tokio::sync::{Notify, Semaphore, mpsc, watch};
 use tonic::Status;
 use tonic::codegen::BoxStream;
 
-use super::RaftTransport;
 use crate::config::SnapshotConfig;
 use crate::config::settings::transfer_options;
 use crate::connections::Connections;
@@ -271,22 +270,6 @@ impl<F: FileStore> SnapshotStreams for SnapshotLink<F> {
 
     fn of_region(&self, region_id: u64) -> RegionSnapshots {
         self.counts.of_region(region_id)
-    }
-}
-
-/// The store's transport for both Raft messages and snapshots.
-pub(crate) struct NodeTransport {
-    pub(crate) raft: Arc<RaftTransport>,
-    pub(crate) snapshots: Arc<dyn SnapshotStreams>,
-}
-
-impl Transport for NodeTransport {
-    fn send(&self, to_store_id: u64, messages: Vec<RaftMessage>) {
-        self.raft.send(to_store_id, messages);
-    }
-
-    fn send_snapshot(&self, to_store_id: u64, message: RaftMessage) {
-        self.snapshots.clone().send(to_store_id, message);
     }
 }
 

@@ -22,6 +22,7 @@ use tokio::time::{sleep, timeout};
 use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
 use tonic::{Request, Response, Streaming};
 
+use super::super::RaftTransport;
 use super::super::snapshot::SnapshotServer;
 use super::*;
 use crate::config::{Config, Size};
