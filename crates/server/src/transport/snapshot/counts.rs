@@ -6,8 +6,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
-use super::Numbers;
-
 /// Maximum number of regions tracked. Beyond this, a region with no transfer in flight is evicted.
 const REGIONS_MAX: usize = 65_536;
 
@@ -15,7 +13,8 @@ const REGIONS_MAX: usize = 65_536;
 #[derive(Default)]
 pub(crate) struct SnapshotCounts {
     regions: Mutex<BTreeMap<u64, Region>>,
-    numbers: Numbers,
+    /// Identifies the next transfer.
+    next_number: AtomicU64,
 }
 
 #[derive(Default)]
@@ -23,14 +22,7 @@ struct Region {
     sent: u64,
     received: u64,
     chunks_sent: u64,
-    in_flight: BTreeMap<u64, Arc<Transfer>>,
-}
-
-struct Transfer {
-    outgoing: bool,
-    store_id: u64,
-    held_bytes: AtomicU64,
-    total_bytes: u64,
+    in_flight: BTreeMap<u64, SnapshotTransfer>,
 }
 
 /// Counters of one region.
@@ -68,21 +60,21 @@ impl SnapshotCounts {
         store_id: u64,
         total_bytes: u64,
     ) -> InFlight {
-        let number = self.numbers.next();
-        let transfer = Arc::new(Transfer {
+        let number = self.next_number.fetch_add(1, Ordering::Relaxed);
+        let transfer = SnapshotTransfer {
             outgoing,
             store_id,
-            held_bytes: AtomicU64::new(0),
+            held_bytes: 0,
             total_bytes,
-        });
+        };
         self.change(region_id, |region| {
-            region.in_flight.insert(number, transfer.clone());
+            region.in_flight.insert(number, transfer);
         });
         InFlight {
             counts: self.clone(),
             region_id,
             number,
-            transfer,
+            outgoing,
         }
     }
 
@@ -92,17 +84,11 @@ impl SnapshotCounts {
         let Some(region) = regions.get(&region_id) else {
             return RegionSnapshots::default();
         };
-        let show = |transfer: &Arc<Transfer>| SnapshotTransfer {
-            outgoing: transfer.outgoing,
-            store_id: transfer.store_id,
-            held_bytes: transfer.held_bytes.load(Ordering::Relaxed),
-            total_bytes: transfer.total_bytes,
-        };
         RegionSnapshots {
             sent: region.sent,
             received: region.received,
             chunks_sent: region.chunks_sent,
-            in_flight: region.in_flight.values().map(show).collect(),
+            in_flight: region.in_flight.values().cloned().collect(),
         }
     }
 
@@ -122,13 +108,17 @@ pub(crate) struct InFlight {
     counts: Arc<SnapshotCounts>,
     region_id: u64,
     number: u64,
-    transfer: Arc<Transfer>,
+    outgoing: bool,
 }
 
 impl InFlight {
     /// Records how many bytes the receiver holds.
     pub(crate) fn set_held(&self, bytes: u64) {
-        self.transfer.held_bytes.store(bytes, Ordering::Relaxed);
+        self.counts.change(self.region_id, |region| {
+            if let Some(transfer) = region.in_flight.get_mut(&self.number) {
+                transfer.held_bytes = bytes;
+            }
+        });
     }
 
     /// Counts a chunk as sent.
@@ -139,9 +129,8 @@ impl InFlight {
 
     /// Records that the receiver has the complete snapshot.
     pub(crate) fn on_complete(&self) {
-        let outgoing = self.transfer.outgoing;
         self.counts.change(self.region_id, |region| {
-            if outgoing {
+            if self.outgoing {
                 region.sent += 1;
             } else {
                 region.received += 1;

@@ -23,7 +23,6 @@ mod tests;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
@@ -270,15 +269,5 @@ impl<F: FileStore> SnapshotStreams for SnapshotLink<F> {
 
     fn of_region(&self, region_id: u64) -> RegionSnapshots {
         self.counts.of_region(region_id)
-    }
-}
-
-/// Allocates unique numbers for transfers in flight.
-#[derive(Default)]
-struct Numbers(AtomicU64);
-
-impl Numbers {
-    fn next(&self) -> u64 {
-        self.0.fetch_add(1, Ordering::Relaxed)
     }
 }
