@@ -14,7 +14,7 @@ use crate::config::Config;
 use crate::config::sizing::Budgets;
 use crate::host::NodeHost;
 use crate::network::Network;
-use crate::pd::{EtcdService, KeyspaceService, PdService};
+use crate::pd::PdService;
 use crate::rpc::api_hook::ApiHook;
 use crate::rpc::forwarding;
 use crate::rpc::handlers::Handlers;
@@ -104,10 +104,6 @@ impl Backend {
             unserved: metrics.requests_unserved.clone(),
             logger: network.logger.clone(),
         };
-        let etcd = EtcdService { pd: pd.clone() };
-        let keyspaces = KeyspaceService {
-            control: control.clone(),
-        };
         let tools = ToolService {
             connections: connections.clone(),
             store: store.clone(),
@@ -138,8 +134,6 @@ impl Backend {
         let mut handlers = Handlers::new(&self.config);
         Arc::new(tikv).register(&mut handlers, pools.calls.offload().clone());
         Arc::new(pd.clone()).register(&mut handlers);
-        Arc::new(keyspaces).register(&mut handlers);
-        Arc::new(etcd).register(&mut handlers);
         Arc::new(health).register(&mut handlers);
         Arc::new(transport).register(&mut handlers);
         Arc::new(tools.clone()).register(&mut handlers);

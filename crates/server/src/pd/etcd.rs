@@ -33,24 +33,17 @@ const EMPTY_PREFIXES: [&[u8]; 4] = [
     b"/keyspaces/tidb/",
 ];
 
-/// Serves `etcdserverpb.KV` and `etcdserverpb.Cluster`.
-#[derive(Clone)]
-pub(crate) struct EtcdService {
-    pub(crate) pd: PdService,
-}
-
-impl EtcdService {
-    fn header(&self) -> Option<ResponseHeader> {
+impl PdService {
+    fn etcd_header(&self) -> Option<ResponseHeader> {
         Some(ResponseHeader {
-            cluster_id: self.pd.control.cluster().client_cluster_id(),
-            member_id: self.pd.control.cluster().store_id,
+            cluster_id: self.control.cluster().client_cluster_id(),
+            member_id: self.control.cluster().store_id,
         })
     }
-}
 
-impl EtcdService {
-    pub(crate) fn register(self: Arc<Self>, handlers: &mut Handlers) {
-        add_handlers!(handlers.unary(&self),
+    /// Adds the handlers of `etcdserverpb.KV` and `etcdserverpb.Cluster`.
+    pub(super) fn register_etcd(self: &Arc<Self>, handlers: &mut Handlers) {
+        add_handlers!(handlers.unary(self),
             rpc::etcd_kv::Range => range,
             rpc::etcd_cluster::MemberList => member_list,
         );
@@ -73,7 +66,6 @@ impl EtcdService {
         if is_safe_point {
             let request = Request::from_parts(metadata, extensions, GetGcStateRequest::default());
             let state = self
-                .pd
                 .get_gc_state(request, time)
                 .await?
                 .into_inner()
@@ -85,7 +77,7 @@ impl EtcdService {
             });
         }
         Ok(Response::new(RangeResponse {
-            header: self.header(),
+            header: self.etcd_header(),
             count: kvs.len() as i64,
             kvs,
         }))
@@ -97,7 +89,7 @@ impl EtcdService {
         _: Duration,
     ) -> RpcResult<MemberListResponse> {
         let member = |(id, address): (u64, String)| {
-            let urls = vec![self.pd.connections.url(&address)];
+            let urls = vec![self.connections.url(&address)];
             Member {
                 id,
                 name: format!("store-{id}"),
@@ -106,14 +98,13 @@ impl EtcdService {
             }
         };
         let members = self
-            .pd
             .control
             .members_for_clients()
             .into_iter()
             .map(member)
             .collect();
         Ok(Response::new(MemberListResponse {
-            header: self.header(),
+            header: self.etcd_header(),
             members,
         }))
     }

@@ -5,33 +5,21 @@
 //! client then refuses to connect. The Rust client ignores the state, but the stores refuse its
 //! writes.
 
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use strata_control::{CallError, Control, response};
+use strata_control::{CallError, response};
 use strata_proto::keyspacepb::{LoadKeyspaceRequest, LoadKeyspaceResponse};
 use strata_proto::pdpb::ErrorType;
-use strata_proto::rpc;
 use tonic::{Request, Response};
 
+use super::PdService;
 use super::header::await_cluster_id;
-use crate::add_handlers;
 use crate::rpc::forwarding::status;
-use crate::rpc::handlers::{Handlers, RpcResult};
+use crate::rpc::handlers::RpcResult;
 
-/// Serves `keyspacepb.Keyspace`.
-pub(crate) struct KeyspaceService {
-    pub(crate) control: Arc<Control>,
-}
-
-impl KeyspaceService {
-    pub(crate) fn register(self: Arc<Self>, handlers: &mut Handlers) {
-        add_handlers!(handlers.unary(&self),
-            rpc::keyspace::LoadKeyspace => load_keyspace,
-        );
-    }
-
-    async fn load_keyspace(
+impl PdService {
+    /// Serves the only call of `keyspacepb.Keyspace`.
+    pub(super) async fn load_keyspace(
         &self,
         request: Request<LoadKeyspaceRequest>,
         time: Duration,

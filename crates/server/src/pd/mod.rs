@@ -11,8 +11,6 @@ mod query_region;
 mod service;
 mod timestamps;
 
-pub(crate) use etcd::EtcdService;
-pub(crate) use keyspace::KeyspaceService;
 pub use service::PdService;
 
 /// The TiKV version whose protocol the nodes implement. Some clients require at least 6.1 for API

@@ -37,7 +37,7 @@ use crate::security::Caller;
 /// already knows the leader.
 const FORWARDED_HOST: &str = "pd-forwarded-host";
 
-/// Serves `pdpb.PD`.
+/// Serves `pdpb.PD`, and the other calls on PD's port.
 #[derive(Clone)]
 pub struct PdService {
     pub(crate) control: Arc<Control>,
@@ -208,7 +208,9 @@ impl PdService {
             rpc::pd::UpdateGCSafePoint => update_gc_safe_point,
             rpc::pd::AdvanceTxnSafePoint => advance_safe_point,
             rpc::pd::AdvanceGCSafePoint => advance_safe_point,
+            rpc::keyspace::LoadKeyspace => load_keyspace,
         );
+        self.register_etcd(handlers);
         add_handlers!(handlers.streaming(&self),
             rpc::pd::Tso => tso,
             rpc::pd::QueryRegion => query_region,
@@ -398,7 +400,7 @@ impl PdService {
             .await
     }
 
-    pub(crate) async fn get_gc_state(
+    pub(super) async fn get_gc_state(
         &self,
         request: Request<GetGcStateRequest>,
         time: Duration,
