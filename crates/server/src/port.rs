@@ -105,13 +105,10 @@ impl Backend {
             logger: network.logger.clone(),
         };
         let tools = ToolService {
-            connections: connections.clone(),
-            store: store.clone(),
+            control: control.clone(),
             tikv: tikv.clone(),
             watchers: self.host.watchers.clone(),
             scrubber: self.scrubber.clone(),
-            stopping: self.stopping.clone(),
-            control: control.clone(),
         };
         let exchange = ExchangeServer {
             transport: network.raft.clone(),

@@ -11,10 +11,8 @@ use strata_proto::pdpb::RegionHeartbeatRequest;
 use strata_proto::rpc;
 use strata_proto::stratapb::strata_client::StrataClient;
 use strata_proto::stratapb::*;
-use strata_proto::stratapb::{HistoryRequest, HistoryResponse, UsageReport, UsageRequest};
 use strata_raftstore::{
     Error, MAX_SPLIT_KEYS, Request as StoreRequest, RequestBody, RequestHeader, SYSTEM_REGION_ID,
-    StoreHandle,
 };
 use strata_storage::VerifyError;
 use tokio::sync::{broadcast, mpsc};
@@ -25,7 +23,6 @@ use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
 use crate::add_handlers;
-use crate::connections::Connections;
 use crate::host::Watchers;
 use crate::rpc::forwarding::{forwarding, marked, origin, serve, status};
 use crate::rpc::handlers::{Handlers, RpcResult};
@@ -49,12 +46,9 @@ const LEVEL_TIME: Duration = Duration::from_secs(3);
 #[derive(Clone)]
 pub struct ToolService {
     pub(crate) control: Arc<Control>,
-    pub(crate) connections: Arc<Connections>,
-    pub(crate) store: StoreHandle,
     pub(crate) tikv: TikvService,
     pub(crate) watchers: Watchers,
     pub(crate) scrubber: Arc<Scrubber>,
-    pub(crate) stopping: tokio::sync::watch::Receiver<bool>,
 }
 
 impl ToolService {
@@ -82,7 +76,7 @@ impl ToolService {
     }
 
     fn client(&self, store_id: u64) -> Result<StrataClient<Channel>, Status> {
-        let channel = self.connections.channel(store_id).ok_or_else(|| {
+        let channel = self.tikv.connections.channel(store_id).ok_or_else(|| {
             Status::unavailable(format!("the address of store {store_id} is not known"))
         })?;
         Ok(StrataClient::new(channel))
@@ -108,7 +102,7 @@ impl ToolService {
         message: &TransferLeaderRequest,
         time: Duration,
     ) -> Result<(), Status> {
-        let store = &self.store;
+        let store = &self.tikv.store;
         // Pin the region, so that balancing does not move the leader back. Pin it before the
         // transfer, so that the scheduler knows of the pin when the new leader's first report
         // arrives.
@@ -225,7 +219,7 @@ impl ToolService {
         }
         let header = RequestHeader {
             region_id: message.region_id,
-            deadline: self.store.now() + time,
+            deadline: self.tikv.store.now() + time,
             ..RequestHeader::default()
         };
         let keys = message.split_keys;
@@ -396,7 +390,7 @@ impl ToolService {
         }
         let failed = |error: VerifyError| Status::unavailable(error.to_string());
         let progress = self.scrubber.clone().verify_all().await.map_err(failed)?;
-        let mut stopping = self.stopping.clone();
+        let mut stopping = self.tikv.stopping.clone();
         let stopped = async move { drop(stopping.wait_for(|stopping| *stopping).await) };
         let progress = progress.map_err(failed).take_until(stopped);
         Ok(Response::new(Box::pin(progress)))
