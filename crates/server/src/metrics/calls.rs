@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
-use prometheus::core::{Collector, Desc};
+use prometheus::core::Collector;
 use prometheus::proto::{Metric, MetricFamily};
-use prometheus::{HistogramOpts, HistogramVec};
+use prometheus::{HistogramOpts, HistogramVec, Registry};
+
+use super::table::register;
 
 /// Upper bounds of the buckets, in seconds.
 const SECONDS: &[f64] = &[
@@ -77,13 +79,12 @@ pub fn latency_ms(seconds: f64) -> f32 {
 }
 
 /// The histogram of all calls, labelled by call and outcome.
-#[derive(Clone)]
 pub(super) struct CallMetrics {
     calls: HistogramVec,
 }
 
 impl CallMetrics {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(registry: &Registry) -> Self {
         let options = HistogramOpts::new(
             "strata_request_duration_seconds",
             "Request latency, by call and outcome. If many are busy or failed, run `strata why`; \
@@ -91,7 +92,7 @@ impl CallMetrics {
         );
         let calls = HistogramVec::new(options.buckets(SECONDS.to_vec()), &["call", "outcome"]);
         CallMetrics {
-            calls: calls.expect("the histogram of calls is well-formed"),
+            calls: register(registry, calls),
         }
     }
 
@@ -129,16 +130,6 @@ impl CallMetrics {
     }
 }
 
-impl Collector for CallMetrics {
-    fn desc(&self) -> Vec<&Desc> {
-        self.calls.desc()
-    }
-
-    fn collect(&self) -> Vec<MetricFamily> {
-        self.calls.collect()
-    }
-}
-
 fn value_of<'a>(metric: &'a Metric, name: &str) -> &'a str {
     let mut labels = metric.get_label().iter();
     labels
@@ -156,7 +147,7 @@ mod tests {
 
     #[test]
     fn totals_report_failures_and_p99_latency() {
-        let metrics = CallMetrics::new();
+        let metrics = CallMetrics::new(&Registry::new());
         metrics.record("a", Outcome::Served, millis(20_000));
         let earlier = metrics.totals();
         assert_eq!(earlier.p99_since(&CallTotals::default()), 30.0);

@@ -15,8 +15,8 @@ mod usage;
 
 use std::time::Duration;
 
+use prometheus::TextEncoder;
 use prometheus::proto::MetricFamily;
-use prometheus::{Encoder, TextEncoder};
 use strata_proto::stratapb::{BackupLag, RoundTrip};
 use strata_raftstore::StoreMetrics;
 
@@ -107,10 +107,10 @@ impl ServerMetrics {
 }
 
 fn encode(families: &[MetricFamily]) -> String {
-    let mut bytes = Vec::new();
+    let mut text = String::new();
     // Ignore the result: encoding into memory fails only if a family has no name or no metric.
-    let _ = TextEncoder::new().encode(families, &mut bytes);
-    String::from_utf8(bytes).unwrap_or_default()
+    let _ = TextEncoder::new().encode_utf8(families, &mut text);
+    text
 }
 
 #[cfg(test)]

@@ -30,10 +30,9 @@ pub(super) fn counted(value: f64) -> Metric {
 
 /// Returns a gauge's sample, without labels.
 pub(super) fn gauged(value: f64) -> Metric {
-    let (mut metric, mut gauge) = (Metric::default(), Gauge::default());
+    let mut gauge = Gauge::default();
     gauge.set_value(value);
-    metric.set_gauge(gauge);
-    metric
+    Metric::from_gauge(gauge)
 }
 
 pub(super) fn family(

@@ -65,7 +65,7 @@ macro_rules! server_metrics {
                         let options = Opts::new($name, concat!($($help),+).trim());
                         register(&registry, create!($kind, options $(, $labels)?))
                     },)*
-                    calls: register(&registry, Ok(CallMetrics::new())),
+                    calls: CallMetrics::new(&registry),
                     registry,
                     samples: Samples::default(),
                     slow: SlowLog::default(),
