@@ -193,22 +193,18 @@ impl Config {
                 let set = value_text(&name, value.get_ref())
                     .map_err(SetError::BadValue)
                     .and_then(|value| self.set(&name, &value));
+                let is_known = KEYS.iter().any(|known| known.name == name);
                 match set {
                     Ok(()) => {}
-                    // If the key is unknown and its value is also invalid, report the unknown key.
-                    _ if !KEYS.iter().any(|known| known.name == name) => {
-                        return Err(unknown_key(path, text, key.span().start, &name));
-                    }
-                    Err(SetError::UnknownKey) => {
-                        return Err(unknown_key(path, text, key.span().start, &name));
-                    }
-                    Err(SetError::BadValue(reason)) => {
+                    Err(SetError::BadValue(reason)) if is_known => {
                         return Err(ConfigError::BadValue {
                             place,
                             key: name,
                             reason,
                         });
                     }
+                    // If the key is unknown and its value is also invalid, report the unknown key.
+                    Err(_) => return Err(unknown_key(path, text, key.span().start, &name)),
                 }
             }
         }
@@ -287,16 +283,10 @@ impl Config {
                 Size(REGION_SPLIT_MIN).render()
             ));
         }
-        if self.server.max_message_size.0 < self.raft.max_entry_size.0.saturating_mul(2) {
-            return refuse(format!(
-                "server.max-message-size ({}) must be at least twice raft.max-entry-size ({})",
-                self.server.max_message_size.render(),
-                self.raft.max_entry_size.render()
-            ));
-        }
         // Messages between stores must fit the receiver's limit. The receiver closes the stream on
         // an oversized frame, and the sender would retry it forever.
         for (name, size) in [
+            ("raft.max-entry-size", self.raft.max_entry_size),
             ("raft.max-message-size", self.raft.max_message_size),
             ("raft.shared-entry-size", self.raft.shared_entry_size),
             ("transport.frame-size", self.transport.frame_size),

@@ -16,7 +16,7 @@ pub trait Setting: Sized + Clone {
     /// Writes the value in the form that `parse` accepts.
     fn render(&self) -> String;
     /// Whether the value is written without quotes in TOML.
-    const BARE: bool;
+    const BARE: bool = false;
 }
 
 /// A number of bytes.
@@ -69,8 +69,6 @@ impl Setting for Duration {
             _ => format!("{milliseconds}ms"),
         }
     }
-
-    const BARE: bool = false;
 }
 
 impl Setting for Size {
@@ -88,8 +86,6 @@ impl Setting for Size {
             bytes => format!("{bytes}B"),
         }
     }
-
-    const BARE: bool = false;
 }
 
 impl Setting for u64 {
@@ -114,8 +110,6 @@ impl Setting for String {
     fn render(&self) -> String {
         self.clone()
     }
-
-    const BARE: bool = false;
 }
 
 impl Setting for f64 {
@@ -150,8 +144,6 @@ macro_rules! words {
             fn render(&self) -> String {
                 match self { $(Self::$variant => $word),+ }.to_owned()
             }
-
-            const BARE: bool = false;
         }
     };
 }
