@@ -11,7 +11,7 @@ use strata_keys::Space;
 use strata_proto::stratapb::KeyLoad;
 
 use super::busy_prefixes::{PrefixMap, by_prefix};
-use strata_server::load::{COUNT_MAX, KeyCounts, PERIOD, RangeCounts, thin, truncate_key};
+use strata_server::load::{KeyCounts, PERIOD, RangeCounts, thin, truncate_key};
 
 /// Maximum number of periods in the map. This many periods cover an hour.
 const PERIODS_MAX: usize = 120;
@@ -77,20 +77,17 @@ impl BusyKeys {
         let place = self.periods.len().saturating_sub(back);
         if let Some(counts) = self.periods.get_mut(place) {
             for range in load.ranges.iter().take(RANGES_MAX) {
-                let (first, last) = (
-                    truncate_key(&range.first_key),
-                    truncate_key(&range.last_key),
-                );
+                let first = truncate_key(&range.first_key);
                 let space = range
                     .space
                     .and_then(|number| Space::ALL.get(number as usize).copied());
                 let new = || RangeCounts::new(first.clone(), space);
                 let known = counts.entry(first.clone()).or_insert_with(new);
-                known.include(space);
-                known.last = last.max(std::mem::take(&mut known.last));
-                for (known, more) in known.counts.iter_mut().zip([range.reads, range.writes]) {
-                    *known = (*known + more.min(COUNT_MAX)).min(COUNT_MAX);
-                }
+                known.merge(RangeCounts {
+                    last: truncate_key(&range.last_key),
+                    space,
+                    counts: [range.reads, range.writes],
+                });
             }
             *counts = thin(std::mem::take(counts), RANGES_MAX);
         }

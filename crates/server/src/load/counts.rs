@@ -9,7 +9,7 @@ use strata_diagnosis::key_names::{KEY_BYTES_MAX, UserKey};
 
 /// Cap on a range's read or write count, so that sums cannot overflow even if another node sends
 /// huge values.
-pub const COUNT_MAX: u64 = 1 << 40;
+const COUNT_MAX: u64 = 1 << 40;
 
 /// Returns a truncated copy of `key`. It copies rather than slices, because a slice would keep the
 /// whole message in memory.
@@ -43,9 +43,18 @@ impl RangeCounts {
     }
 
     /// Notes that the range also has keys of `space`.
-    pub fn include(&mut self, space: Option<Space>) {
+    pub(super) fn include(&mut self, space: Option<Space>) {
         if self.space != space {
             self.space = None;
+        }
+    }
+
+    /// Extends the range to the end of `other`, which does not start before it, and adds its counts.
+    pub fn merge(&mut self, other: RangeCounts) {
+        self.include(other.space);
+        self.last = other.last.max(std::mem::take(&mut self.last));
+        for (known, more) in self.counts.iter_mut().zip(other.counts) {
+            *known = known.saturating_add(more).min(COUNT_MAX);
         }
     }
 
@@ -78,11 +87,7 @@ pub fn thin(counts: KeyCounts, ranges_max: usize) -> KeyCounts {
         let is_edge = edges.binary_search(&at).is_ok();
         match &mut gathered {
             Some((_, known)) if !is_edge && known.total() + range.total() <= most => {
-                known.include(range.space);
-                known.last = range.last.max(std::mem::take(&mut known.last));
-                for (known, more) in known.counts.iter_mut().zip(range.counts) {
-                    *known = (*known + more).min(COUNT_MAX);
-                }
+                known.merge(range);
             }
             _ => thinned.extend(gathered.replace((first, range))),
         }

@@ -13,11 +13,7 @@ use strata_proto::stratapb::{self, KeyLoad, KeyRangeLoad};
 use strata_raftstore::{KeySample, SAMPLED_EVERY};
 use strata_scheduler::BusyRegion;
 
-pub use counts::COUNT_MAX;
-pub use counts::KeyCounts;
-pub use counts::RangeCounts;
-pub use counts::thin;
-pub use counts::truncate_key;
+pub use counts::{KeyCounts, RangeCounts, thin, truncate_key};
 
 /// Length of the period over which reads and writes are aggregated.
 pub const PERIOD: Duration = Duration::from_secs(30);
