@@ -383,6 +383,8 @@ impl Node {
         );
         let mut tasks = control.tasks();
         tasks.push(join::discover(control.clone(), connector, options.seeds()).boxed());
+        tasks.push(overview::share(self.overview.clone()).boxed());
+        tasks.push(overview::watch_usage(self.overview.clone(), control.clone()).boxed());
         tasks.push(async move { txn.collect_garbage().await }.boxed());
         tasks.push(
             self.backend

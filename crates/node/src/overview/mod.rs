@@ -51,8 +51,10 @@ pub(crate) use busy_keys::{BusyKeys, KeyMap};
 pub(crate) use busy_prefixes::PrefixMap;
 pub(crate) use history::{DAY_STEP, HOUR_STEP, Moment};
 use measure::Measurer;
+pub(crate) use share::share;
 pub(crate) use state::State;
 use summary::SummaryBuilder;
+pub(crate) use usage::watch_usage;
 
 /// Pause between two iterations of each background thread.
 const TICK_INTERVAL: Duration = Duration::from_secs(1);
@@ -162,7 +164,7 @@ impl Overview {
         }
     }
 
-    /// Starts the threads and the task that update the overview until the node stops.
+    /// Starts the threads that update the overview until the node stops.
     pub(crate) fn start(
         self: &Arc<Self>,
         sources: Sources,
@@ -174,8 +176,7 @@ impl Overview {
             sources.store.clone(),
             sources.metrics.clone(),
         );
-        let usage = usage::watch_usage(self.clone(), sources.control.clone(), stopping.clone());
-        let mut tasks = vec![tokio::spawn(usage)];
+        let mut tasks = Vec::new();
         // Check the certificates on a separate thread, so that a hung certificate volume is not
         // reported as a hung data disk.
         if let Some(monitor) = sources.certificates.clone() {
@@ -188,8 +189,7 @@ impl Overview {
         let watching = every_second("overview", stopping.clone(), move || {
             overview.tick(&mut builder, render);
         })?;
-        let sharing = tokio::spawn(share::share(self.clone(), stopping.clone()));
-        tasks.extend([measuring, watching, sharing]);
+        tasks.extend([measuring, watching]);
         Ok(tasks)
     }
 

@@ -9,7 +9,6 @@ use strata_proto::rpc;
 use strata_proto::stratapb::store_transport_client::StoreTransportClient;
 use strata_proto::stratapb::{NodeSummary, ShareReply};
 use strata_server::{Handlers, add_handlers};
-use tokio::sync::watch;
 use tonic::{Request, Response, Status};
 
 use super::Overview;
@@ -38,25 +37,20 @@ impl Overview {
     }
 }
 
-/// Sends this node's summary to all other nodes until this node stops. The summary is sent
-/// periodically, and also whenever a problem on this node begins or ends.
-pub(super) async fn share(overview: Arc<Overview>, mut stopping: watch::Receiver<bool>) {
+/// Sends this node's summary to all other nodes periodically, and also whenever
+/// a problem on this node begins or ends.
+pub(crate) async fn share(overview: Arc<Overview>) {
     loop {
         tokio::select! {
             () = tokio::time::sleep(SHARE_INTERVAL) => {}
             () = overview.has_news.notified() => {}
-            _ = stopping.changed() => return,
         }
         let summary = overview.own.lock().clone();
         if summary.store_id == 0 {
             continue;
         }
         let others = overview.connections.cluster.others().into_iter();
-        let sending = join_all(others.map(|store_id| send(&overview, store_id, summary.clone())));
-        tokio::select! {
-            _ = sending => {}
-            _ = stopping.changed() => return,
-        }
+        join_all(others.map(|store_id| send(&overview, store_id, summary.clone()))).await;
     }
 }
 

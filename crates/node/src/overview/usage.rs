@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use strata_control::{Control, Origin, calls};
 use strata_proto::stratapb::{ScopeReport, UsageFigures, UsageReport, UsageRequest};
-use tokio::sync::watch;
 
 use super::Overview;
 
@@ -19,11 +18,7 @@ const ROWS_MAX: usize = 32;
 /// Prefixes in a summary are truncated to this length, which is more than a name shows.
 const PREFIX_BYTES_MAX: usize = 129;
 
-pub(super) async fn watch_usage(
-    overview: Arc<Overview>,
-    control: Arc<Control>,
-    mut stopping: watch::Receiver<bool>,
-) {
+pub(crate) async fn watch_usage(overview: Arc<Overview>, control: Arc<Control>) {
     loop {
         let next = async {
             tokio::time::sleep(INTERVAL).await;
@@ -37,10 +32,8 @@ pub(super) async fn watch_usage(
                 .await
                 .ok()
         };
-        tokio::select! {
-            usage = next => *overview.usage.lock() = usage.map(summarise),
-            _ = stopping.changed() => return,
-        }
+        let usage = next.await.map(summarise);
+        *overview.usage.lock() = usage;
     }
 }
 
