@@ -35,7 +35,6 @@ mod superseded;
 mod systemd;
 
 use std::future::Future;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -217,7 +216,6 @@ async fn keep_checking(monitor: Arc<CertificateMonitor>) {
 
 /// A node whose store is running, but which is not serving its port yet.
 struct Node {
-    data_dir: PathBuf,
     store: Store,
     backend: Backend,
     overview: Arc<Overview>,
@@ -324,7 +322,6 @@ impl Node {
                 scrubber,
                 stopping,
             },
-            data_dir: options.data_dir.clone(),
             store,
             overview,
             files,
@@ -455,14 +452,18 @@ impl Node {
         info!(self.logger, "serving";
             "address" => cluster.address(cluster.store_id).unwrap_or_default());
         let dialer = GrpcDialer::new(self.backend.network.connections.connector.clone());
-        let replaced =
-            rebuild::replace_running(&self.backend.control, dialer, &self.data_dir, &self.logger);
+        let replaced = rebuild::replace_running(
+            &self.backend.control,
+            dialer,
+            &options.data_dir,
+            &self.logger,
+        );
         let outcome = tokio::select! {
             () = shutdown => Ok(()),
             error = replaced => Err(error),
             () = self.files.await_loss() => Err(NodeError::Restart),
-            () = cluster.wait_until(Cluster::is_superseded) => Err(superseded::mark(&self.data_dir)),
-            refusal = cluster.await_older_member() => Err(open::with_way_back(refusal, &self.data_dir)),
+            () = cluster.wait_until(Cluster::is_superseded) => Err(superseded::mark(&options.data_dir)),
+            refusal = cluster.await_older_member() => Err(open::with_way_back(refusal, &options.data_dir)),
         };
         info!(self.logger, "stopping");
         let (now, time) = (

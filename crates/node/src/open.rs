@@ -92,6 +92,11 @@ pub(crate) fn with_way_back(refusal: &str, data_dir: &Path) -> NodeError {
     ))
 }
 
+/// Reports `error` as the reason why the node cannot run.
+pub(super) fn refused(error: impl ToString) -> NodeError {
+    NodeError::Refused(error.to_string())
+}
+
 /// Opens the data directory, and bootstraps it if it is new. This function blocks. For
 /// `small_disk_bytes`, see [`EngineOptions`](strata_storage::EngineOptions).
 ///
@@ -106,21 +111,20 @@ pub(crate) fn open(
     is_exposed: bool,
     join: impl FnOnce(Option<&StoreIdent>, &ClusterDecisions) -> Result<Option<Joined>, NodeError>,
 ) -> Result<Opened<DiskEngine>, NodeError> {
-    let refuse = |error: &dyn std::fmt::Display| NodeError::Refused(error.to_string());
     // Ignore a failure here: the engines may still open, and `file_limit::fit` logs it later.
     let _ = file_limit::raise();
     let initial: Vec<u64> = options.initial_cluster.keys().copied().collect();
     let mut settings = engine_options(&options.config);
     settings.small_disk_bytes = small_disk_bytes;
     let mut dir = DataDir::open(&options.data_dir, &settings, &expected_identity(options))
-        .map_err(|error| error.damage().map_or(refuse(&error), NodeError::Damaged))?;
+        .map_err(|error| error.damage().map_or(refused(&error), NodeError::Damaged))?;
     superseded::check(&options.data_dir)?;
     if !options.join.is_empty() {
         let known = read_decisions(&dir.engines().kv, KNOWN_LEVEL).map_err(unreadable_records)?;
         if let Some(Joined { ident, decisions }) = join(dir.ident(), &known)? {
-            dir.upgrade_format().map_err(|error| refuse(&error))?;
+            dir.upgrade_format().map_err(refused)?;
             if dir.ident().is_none() {
-                dir.bootstrap(&ident, &[]).map_err(|error| refuse(&error))?;
+                dir.bootstrap(&ident, &[]).map_err(refused)?;
             }
             write_decisions(dir.engines(), &decisions).map_err(NodeError::Refused)?;
         }
@@ -130,8 +134,7 @@ pub(crate) fn open(
             crate::closed::check_exposed(options)?;
         }
         let (ident, layout) = new_ident(options, &initial)?;
-        dir.bootstrap(&ident, &layout)
-            .map_err(|error| refuse(&error))?;
+        dir.bootstrap(&ident, &layout).map_err(refused)?;
         mark_new_cluster(dir.engines()).map_err(NodeError::Refused)?;
     }
     let Some(ident) = dir.ident().cloned() else {
@@ -140,14 +143,14 @@ pub(crate) fn open(
             options.data_dir.display()
         )));
     };
-    let layout = layout_of_ident(&ident).map_err(|error| refuse(&error))?;
+    let layout = layout_of_ident(&ident).map_err(refused)?;
     let engines = dir.engines().clone();
     let (raft_engine, truncated_at) = (dir.raft_engine(), dir.truncated_at().cloned());
     let snapshot_bytes_max = options.config.snapshot.max_total_size.0;
     let files = DiskFiles::open(&options.data_dir.join(SNAPSHOT_DIR));
     let snapshots = files
         .and_then(|files| SnapshotManager::open(files, snapshot_bytes_max))
-        .map_err(|error| refuse(&error))?;
+        .map_err(refused)?;
     let records = DirectoryRecords {
         engines: engines.clone(),
         dir: Mutex::new(dir),

@@ -21,7 +21,7 @@ use strata_storage::rebuild::{
 use tokio::task::spawn_blocking;
 
 use super::join::GrpcDialer;
-use super::open::expected_identity;
+use super::open::{expected_identity, refused};
 use strata_server::DiskSpace;
 use strata_server::{NodeError, NodeOptions};
 
@@ -192,8 +192,4 @@ pub(super) async fn delete_copies(
             Err(error) => warn!(logger, "cannot delete the damaged copy"; "reason" => %error),
         }
     }
-}
-
-fn refused(error: impl ToString) -> NodeError {
-    NodeError::Refused(error.to_string())
 }

@@ -12,7 +12,7 @@ use tonic::Request;
 
 use super::{Shared, refuse, relay, response};
 use strata_server::TIKV_VERSION;
-use strata_server::config::{Config, Setting, Size};
+use strata_server::config::{Config, Setting};
 
 /// Serves `/pd/api/v1/version`.
 pub(super) async fn version() -> Response {
@@ -98,20 +98,15 @@ fn store_settings(address: &str, config: &Config) -> Value {
         "storage": {
             "api-version": 1,
             "enable-ttl": true,
-            "reserve-space": tikv_size(config.store.reserve_space),
+            "reserve-space": config.store.reserve_space.render(),
         },
         "raftstore": {
             "raft-base-tick-interval": config.raft.tick_interval.render(),
             "raft-election-timeout-ticks": config.raft.election_ticks,
             "raft-heartbeat-ticks": config.raft.heartbeat_ticks,
-            "raft-entry-max-size": tikv_size(config.raft.max_entry_size),
+            "raft-entry-max-size": config.raft.max_entry_size.render(),
         },
     })
-}
-
-/// Formats a size for TiKV tools, which also use binary units.
-fn tikv_size(size: Size) -> String {
-    size.render()
 }
 
 #[cfg(test)]
