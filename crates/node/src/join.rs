@@ -25,9 +25,9 @@ use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
 
 use super::open::random_number;
-use strata_server::TIKV_VERSION;
-use strata_server::{Connector, root_cause};
-use strata_server::{DEFAULT_CLUSTER_TOKEN, NodeError, NodeOptions};
+use strata_server::{
+    Connector, DEFAULT_CLUSTER_TOKEN, NodeError, NodeOptions, TIKV_VERSION, root_cause,
+};
 
 /// Pause after a connection could not be accepted.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(200);

@@ -23,9 +23,8 @@ use strata_storage::{
 };
 
 use super::superseded;
-use strata_server::config::ApiV1;
-use strata_server::config::file_limit;
 use strata_server::config::settings::engine_options;
+use strata_server::config::{ApiV1, file_limit};
 use strata_server::{DEFAULT_CLUSTER_TOKEN, NodeError, NodeOptions};
 
 /// An opened data directory: its engines and its identity.

@@ -22,8 +22,7 @@ use tokio::task::spawn_blocking;
 
 use super::join::GrpcDialer;
 use super::open::{expected_identity, refused};
-use strata_server::DiskSpace;
-use strata_server::{NodeError, NodeOptions};
+use strata_server::{DiskSpace, NodeError, NodeOptions};
 
 /// Pause after the members' addresses could not be recorded.
 const RECORD_RETRY_PAUSE: Duration = Duration::from_secs(60);

@@ -12,8 +12,7 @@ use strata_raftstore::{HeldFor, RegionState, WriteSample};
 use strata_diagnosis::pages::region::{
     Epoch, HeldLog, PeerName, Range, RegionPage, SampledCall, SampledWrite, Transfer,
 };
-use strata_server::CallSample;
-use strata_server::{RegionSnapshots, SnapshotTransfer};
+use strata_server::{CallSample, RegionSnapshots, SnapshotTransfer};
 
 /// Builds the response to `/debug/regions/ID`.
 pub(super) fn region_state(

@@ -32,14 +32,11 @@ use tonic::Request;
 
 use crate::overview::Overview;
 use sight::Sight;
-use strata_server::DiskSpace;
-use strata_server::PdService;
-use strata_server::Slots;
-use strata_server::SnapshotStreams;
-use strata_server::ToolService;
 use strata_server::config::Config;
-use strata_server::protocol;
-use strata_server::{ServerMetrics, render_txn, render_usage};
+use strata_server::{
+    DiskSpace, PdService, ServerMetrics, Slots, SnapshotStreams, ToolService, protocol, render_txn,
+    render_usage,
+};
 
 /// State shared by the HTTP handlers.
 pub(crate) struct HttpState {

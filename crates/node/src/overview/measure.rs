@@ -11,9 +11,7 @@ use prometheus::core::Collector;
 use prometheus::process_collector::ProcessCollector;
 use strata_raftstore::StoreHandle;
 
-use strata_server::DiskSpace;
-use strata_server::ServerMetrics;
-use strata_server::memory_limit;
+use strata_server::{DiskSpace, ServerMetrics, memory_limit};
 
 /// Throttled writes are counted as stalled once the engine pressure reaches this percentage. At
 /// this pressure, the throttle allows at most 16 MiB/s.

@@ -38,14 +38,11 @@ use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 
-use strata_server::Connections;
-use strata_server::DiskSpace;
-use strata_server::ServerMetrics;
-use strata_server::Slots;
-use strata_server::SnapshotStreams;
 use strata_server::load::Load;
-use strata_server::wall_clock_ms;
-use strata_server::{Callers, CertificateMonitor};
+use strata_server::{
+    Callers, CertificateMonitor, Connections, DiskSpace, ServerMetrics, Slots, SnapshotStreams,
+    wall_clock_ms,
+};
 
 pub(crate) use busy_keys::{BusyKeys, KeyMap};
 pub(crate) use busy_prefixes::PrefixMap;

@@ -13,9 +13,8 @@ use strata_storage::Cf;
 use super::Sources;
 use super::measure::Measured;
 use super::transactions::{self, TxnTotals};
-use strata_server::CallTotals;
 use strata_server::load::summarise;
-use strata_server::wall_clock_ms;
+use strata_server::{CallTotals, wall_clock_ms};
 
 /// Window over which rates are computed.
 const RATE_TIME: Duration = Duration::from_secs(10);

@@ -21,9 +21,8 @@ use strata_proto::stratapb::{BackupLag, RoundTrip};
 use strata_raftstore::StoreMetrics;
 
 use calls::CallMetrics;
-pub use calls::CallTotals;
 pub(crate) use calls::Outcome;
-pub use calls::latency_ms;
+pub use calls::{CallTotals, latency_ms};
 use slow_log::SlowLog;
 pub(crate) use slow_log::SlowRate;
 pub use table::ServerMetrics;

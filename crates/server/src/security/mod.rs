@@ -31,8 +31,7 @@ use crate::config::options::NodeError;
 use crate::config::{SecurityConfig, Switch};
 use crate::protocol;
 
-pub use caller::Caller;
-pub use caller::Callers;
+pub use caller::{Caller, Callers};
 pub(crate) use caller::{FORWARDED, FORWARDED_HOST};
 pub use monitor::CertificateMonitor;
 use rules::is_open;

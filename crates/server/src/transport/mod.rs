@@ -42,9 +42,8 @@ use crate::metrics::ServerMetrics;
 pub(crate) use frames::messages_between;
 pub use frames::{EMPTY_FRAME, FrameError, FrameReader, PREFACE, Ping, put_frame, put_messages};
 pub(crate) use receiver::ExchangeServer;
-pub use snapshot::Attached;
+pub use snapshot::{Attached, RegionSnapshots, SnapshotStreams, SnapshotTransfer};
 pub(crate) use snapshot::{AttachedStore, SnapshotLink, SnapshotReplyStream, SnapshotServer};
-pub use snapshot::{RegionSnapshots, SnapshotStreams, SnapshotTransfer};
 
 use handshake::Refusals;
 use queue::MessageQueue;
