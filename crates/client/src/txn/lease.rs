@@ -389,21 +389,19 @@ impl TxnClient {
     /// Extends the caller's lease, or without a `ttl` deletes it. Returns its token.
     pub(super) async fn change_lease(&self, change: Change<'_>) -> Result<u64, LockError> {
         change.validate()?;
-        // Each fenced write of the holder briefly locks this key, to check its token. If the holder writes
-        // constantly, an optimistic renewal could conflict every time, until the lease has expired. Later
-        // attempts are therefore pessimistic, and wait for their turn.
-        let attempt = |txn: Transaction| async move {
-            // A caller that has lost a race for the lock must not get in the way of the winner.
-            if txn.locks.is_some() {
-                let stored = Lease::read(&txn.snapshot, change.key).await?;
-                let now = txn.start_timestamp();
-                if let Err(refused) = stored.and_then(|stored| change.claim.lease(stored, now)) {
-                    return Ok(Err(refused));
-                }
-            }
-            try_change(txn, change).await
-        };
-        self.retry_conflicts(Locking::AfterConflict, attempt)
+        // An optimistic transaction needs one log entry instead of two. But each fenced write of the holder
+        // briefly locks this key, so it could conflict until the lease has expired. It therefore gets one
+        // attempt, in which it waits for nobody. Pessimistic transactions then wait for their turn.
+        let impatient = self.clone().with_lock_timeout(Duration::ZERO);
+        match try_change(impatient.begin().await?, change).await {
+            Err(error) if error.is_conflict() => {}
+            result => return result?,
+        }
+        // A caller that has lost a race for the lock must not get in the way of the winner.
+        let now = self.timestamp().await?;
+        let stored = Lease::read(&self.snapshot(now), change.key).await??;
+        change.claim.lease(stored, now)?;
+        self.retry_conflicts(Locking::Always, |txn| try_change(txn, change))
             .await?
     }
 }

@@ -11,6 +11,7 @@ const CONFLICT_TIME_MAX: Duration = Duration::from_secs(10);
 pub(super) enum Locking {
     Never,
     AfterConflict,
+    Always,
 }
 
 impl TxnClient {
@@ -65,6 +66,7 @@ impl TxnClient {
             .clone()
             .with_lock_timeout(lock_timeout.min(CONFLICT_TIME_MAX));
         let options = TxnOptions {
+            pessimistic: locking == Locking::Always,
             attempts: u32::MAX,
             ..TxnOptions::default()
         };
@@ -75,7 +77,7 @@ impl TxnClient {
                 Err(error) if self.backend().now() < deadline => retries.back_off(error).await?,
                 result => return result,
             }
-            retries.options.pessimistic = locking == Locking::AfterConflict;
+            retries.options.pessimistic = locking != Locking::Never;
         }
     }
 }

@@ -227,8 +227,6 @@ faults! {
     CommitAfterExpiry = "commit after expiry",
     /// A new leader does not look for the keys that must expire.
     ExpiryForgottenAtElection = "expiry forgotten at an election",
-    /// An application's lock ends at its expiry time, although its holder could not renew it.
-    LockCountsOutage = "a lock counts an outage",
     /// A sleeping leader keeps its lease, although it has stopped sending periodic heartbeats.
     QuietLeaderKeepsLease = "keep the lease while asleep",
     /// A peer goes to sleep (hibernates) although it has no leader.
@@ -332,6 +330,8 @@ faults! {
     WidenedRangeResolved = "merged range reported as resolved without a search",
     /// A command that writes nothing responds from a snapshot that no majority has confirmed.
     TentativeSnapshotTrusted = "tentative snapshot trusted",
+    /// An application's lock ends at its expiry time, although its holder could not renew it.
+    LockCountsOutage = "a lock counts an outage",
 }
 
 impl Fault {
@@ -359,7 +359,6 @@ impl Fault {
         Fault::ResolveTrustsCaller,
         Fault::WaiterSurvivesRollback,
         Fault::MaximumExpiresLiveLock,
-        Fault::LockCountsOutage,
     ];
 }
 

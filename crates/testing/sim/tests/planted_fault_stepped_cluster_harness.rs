@@ -519,7 +519,14 @@ const CONDITION_FAULTS: &[(Fault, Trap)] = &[
         lacks(Plan::draw_with_expiry(seed), "revived key")
     }),
     (Fault::ExpiryForgottenAtElection, |seed| {
-        lacks(Plan::draw_with_expiry(seed), "no deletion")
+        // A later write makes the leader look for expired keys, so an election must be the last event.
+        let mut plan = Plan::draw_with_expiry(seed);
+        plan.strikes.push(strata_sim::Strike {
+            at_ms: plan.length_ms - 1,
+            kind: strata_sim::FaultKind::PowerCutEverywhere,
+            salt: seed,
+        });
+        lacks(plan, "no deletion")
     }),
 ];
 

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use strata_client::internal::backend::Backend;
 use strata_client::internal::{LockWaiter, list_locks, watch_lock};
 use strata_client::txn::{LockError, LockOptions, Time, WatchEvent, WatchOptions};
-use strata_client::{Scan, TxnClient};
+use strata_client::{Scan, Timestamp, TxnClient};
 use strata_mutator::by_tier;
 use strata_sim::{Cluster, FaultKind, Faults};
 
@@ -448,10 +448,9 @@ fn dead_holders_keys_are_deleted_but_not_their_copies() {
 
 #[test]
 fn waiters_and_renewals_stay_out_of_sight() {
-    run(&mut cluster(0), 3, |scene| async move {
+    let mut cluster = cluster(0);
+    run(&mut cluster, 3, |scene| async move {
         let client = &scene.clients[0];
-        let mut options = WatchOptions::default();
-        options.since = Some(client.timestamp().await.unwrap());
         let token = leave_dead_waiters(&scene, &[1]).await;
         assert!(scene.acquire(2, SECOND).await.is_err());
         assert_eq!((scene.count("").await, scene.count(QUEUE).await), (1, 1));
@@ -466,8 +465,13 @@ fn waiters_and_renewals_stay_out_of_sight() {
                 .await
                 .unwrap();
         }
-        scene.clock.sleep(61 * SECOND).await;
+    });
+    cluster.run_for(61 * SECOND);
+    run(&mut cluster, 1, |scene| async move {
         assert_eq!(scene.keys().await, 1);
+        let (client, mut options) = (&scene.clients[0], WatchOptions::default());
+        let token = client.lock_holder(KEY).await.unwrap().unwrap().token;
+        options.since = Some(Timestamp::from_version(token));
         client.release_lock(KEY, token).await.unwrap();
 
         let history = client.commits(KEY, Time::Ago(Duration::ZERO), 100).await;

@@ -6,7 +6,7 @@ use super::*;
 
 #[test]
 fn planted_fault_in_each_ordering_rule_fails_its_test() {
-    let tests: [(Fault, fn()); 9] = [
+    let tests: [(Fault, fn()); 10] = [
         (
             Fault::ChangesInAnotherVersion,
             ordering::changes_are_refused_after_an_election_or_split_since_their_snapshot,
@@ -43,13 +43,17 @@ fn planted_fault_in_each_ordering_rule_fails_its_test() {
             Fault::TentativeSnapshotTrusted,
             ordering::only_a_command_that_writes_needs_no_confirmed_snapshot,
         ),
+        (
+            Fault::LockCountsOutage,
+            leases::lock_does_not_count_an_outage_of_region_1,
+        ),
     ];
     assert_tests_detect(Fault::SCRIPTED, &tests);
 }
 
 #[test]
 fn planted_fault_that_few_seeds_detect_fails_its_test() {
-    let tests: [(Fault, fn()); 7] = [
+    let tests: [(Fault, fn()); 6] = [
         (
             Fault::NewLeaderNotSynced,
             timestamps::new_leader_commits_above_every_read_that_the_old_leader_served,
@@ -73,10 +77,6 @@ fn planted_fault_that_few_seeds_detect_fails_its_test() {
         (
             Fault::MaximumExpiresLiveLock,
             client_gc::client_gc_waits_until_the_locks_expire,
-        ),
-        (
-            Fault::LockCountsOutage,
-            leases::lock_does_not_count_an_outage_of_region_1,
         ),
     ];
     assert_tests_detect(Fault::RARE_IN_TXN, &tests);
