@@ -250,7 +250,9 @@ impl Merge<'_, '_> {
             if let Some(locks) = self.locks.as_mut().filter(|_| was_data && wanted != found) {
                 locks.name(space, &lock.key);
             }
-            (wanted, found) = (None, found.filter(|_| found_lock.is_none()));
+            // Data that has replaced a lock is deleted, unless that may have been data too.
+            let was_lock = wanted.is_some_and(|pair| space.is_lock(pair));
+            (wanted, found) = (None, found.filter(|_| was_lock && found_lock.is_none()));
             self.counts.locks += u64::from(found.is_none());
         }
         let Some(pair) = wanted.or(found) else {

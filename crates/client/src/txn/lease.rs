@@ -91,11 +91,13 @@ pub fn expired_lock(value: &[u8]) -> Option<(String, u64)> {
 }
 
 /// Returns whether a value that was written up to `written` counts as a lock, although it has no mark. An
-/// application's record of the same form rarely has both a past time as its token, and a near expiry.
+/// application's record of the same form rarely has both a recent time as its token, and a near expiry.
 #[must_use]
 pub fn is_unmarked_lock(value: &[u8], written: Timestamp) -> bool {
     Lease::decode(value, false).is_some_and(|lease| {
-        lease.token <= written.version() && lease.expires_in(written) <= TTL_MAX + GRACE
+        lease.token <= written.version()
+            && lease.outdated_ms() > written.physical - HELD_MS_MAX
+            && lease.expires_in(written) <= TTL_MAX + GRACE
     })
 }
 
@@ -399,8 +401,9 @@ impl TxnClient {
         }
         // A caller that has lost a race for the lock must not get in the way of the winner.
         let now = self.timestamp().await?;
-        let stored = Lease::read(&self.snapshot(now), change.key).await??;
-        change.claim.lease(stored, now)?;
+        if let Ok(stored) = Lease::read(&impatient.snapshot(now), change.key).await {
+            change.claim.lease(stored?, now)?;
+        }
         self.retry_conflicts(Locking::Always, |txn| try_change(txn, change))
             .await?
     }
@@ -544,13 +547,14 @@ mod tests {
     }
 
     #[test]
-    fn unmarked_lock_has_a_past_token_and_a_near_expiry() {
+    fn unmarked_lock_has_a_recent_token_and_a_near_expiry() {
         const NOW_MS: u64 = 1_799_000_000_000;
         let now = Timestamp::from_version(NOW_MS << 18);
         for (token, expires_ms, is_lock) in [
             (NOW_MS << 18, NOW_MS + 3_602_000, true),
             (NOW_MS << 18, NOW_MS + 3_603_000, false),
             (NOW_MS << 18, 0, true),
+            (12_345, 3_600_000, false),
             (8_817_263_549_102_938_475, NOW_MS + 5000, false),
         ] {
             let value = format!(r#"{{"owner":"a","token":"{token}","expires_ms":{expires_ms}}}"#);

@@ -45,7 +45,6 @@ use nix::sys::signal::Signal;
 use records::Records;
 use serde_json::json;
 use std::collections::BTreeSet;
-use strata_client::internal::is_unmarked_lock;
 use strata_client::{Error, TxnError};
 use table::Table;
 
@@ -287,13 +286,9 @@ impl Import<'_> {
             return Ok(rows.len() as u64);
         }
         let client = self.connection.txn();
-        let now = client.timestamp().await?;
-        let (locks, data): (Vec<_>, _) = rows
-            .iter()
-            .map(triple)
-            .partition(|(_, value, _)| is_unmarked_lock(value, now));
-        client.load_with_ttls(data).await?;
-        let spared = Vec::from_iter(locks.into_iter().map(|(key, ..)| key));
+        let spared = locks::spared(client, rows).await?;
+        let written = rows.iter().filter(|(_, row)| !spared.contains(&row.key));
+        client.load_with_ttls(written.map(triple).collect()).await?;
         if let Some(warning) = locks::warning(&spared) {
             self.bar.suspend(|| output::note(&warning));
         }
