@@ -33,23 +33,6 @@ use crate::space::SnapshotBudget;
 use crate::store::{LoadedStore, StoreFsm};
 use crate::worker::region::RegionWorker;
 
-/// The receiving ends of all channels, until the threads take them.
-struct Receivers {
-    mails: Vec<MailReceiver<ShardMail>>,
-    works: Vec<(Sender<ApplyMail>, Receiver<ApplyMail>)>,
-    requests: Receiver<StoreRequest>,
-    region_jobs: Receiver<RegionJob>,
-    log_gc: Receiver<RegionJob>,
-}
-
-/// The channels that the shards use to send to the other threads.
-struct Senders {
-    store: Sender<StoreRequest>,
-    region_jobs: Sender<RegionJob>,
-    log_gc: Sender<RegionJob>,
-    ended: Sender<()>,
-}
-
 impl<E: SnapshotEngine> Running<E> {
     pub fn start(
         store_id: u64,
@@ -93,17 +76,7 @@ impl<E: SnapshotEngine> Running<E> {
             logger: logger.clone(),
             needs_flush: Notify::new(),
         });
-        let (store, requests) = unbounded();
-        let (region_jobs_in, region_jobs) = unbounded();
-        let (log_gc_in, log_gc) = unbounded();
         let (ended, shards_ended) = bounded(0);
-        let senders = Senders {
-            store,
-            region_jobs: region_jobs_in,
-            log_gc: log_gc_in,
-            ended,
-        };
-        let works = (0..options.apply_shards).map(|_| unbounded()).collect();
         let running = Running {
             clock,
             options,
@@ -122,21 +95,8 @@ impl<E: SnapshotEngine> Running<E> {
             shards_ended,
             threads: Mutex::default(),
         };
-        let receivers = Receivers {
-            mails,
-            works,
-            requests,
-            region_jobs,
-            log_gc,
-        };
         running.engines.kv.pace_flushes(true);
-        let started = running.start_threads(
-            shards,
-            apply_shards,
-            fsm,
-            (senders, receivers),
-            &dependencies,
-        );
+        let started = running.start_threads(shards, apply_shards, fsm, mails, ended, &dependencies);
         if let Err(error) = started {
             running.stop();
             return Err(error.into());
@@ -149,16 +109,21 @@ impl<E: SnapshotEngine> Running<E> {
         shards: Vec<Shard<E>>,
         apply_shards: Vec<ApplyShard>,
         fsm: StoreFsm<E>,
-        (senders, receivers): (Senders, Receivers),
+        mails: Vec<MailReceiver<ShardMail>>,
+        ended: Sender<()>,
         dependencies: &Dependencies,
     ) -> std::io::Result<()> {
         let appliers: Vec<_> = apply_shards
             .into_iter()
             .map(|shard| self.applier(shard))
             .collect();
-        for (index, (shard, mails)) in shards.into_iter().zip(receivers.mails).enumerate() {
+        let works: Vec<_> = appliers.iter().map(|_| unbounded::<ApplyMail>()).collect();
+        let (store, requests) = unbounded();
+        let (region_jobs_in, region_jobs) = unbounded();
+        let (log_gc_in, log_gc) = unbounded();
+        for (index, (shard, mails)) in shards.into_iter().zip(mails).enumerate() {
             let (log, batches) = mailbox();
-            let lanes = appliers.iter().zip(&receivers.works);
+            let lanes = appliers.iter().zip(&works);
             let task = ShardTask {
                 index,
                 shard,
@@ -173,20 +138,19 @@ impl<E: SnapshotEngine> Running<E> {
                     .map(|(applier, (thread, _))| lane(applier, thread))
                     .collect(),
                 readers: self.readers.clone(),
-                store: senders.store.clone(),
-                region_jobs: senders.region_jobs.clone(),
-                log_gc: senders.log_gc.clone(),
+                store: store.clone(),
+                region_jobs: region_jobs_in.clone(),
+                log_gc: log_gc_in.clone(),
                 transport: dependencies.transport.clone(),
                 reports: dependencies.reports.clone(),
                 metrics: self.metrics.clone(),
                 _guard: self.guard(format!("raft-{index}")),
-                _ended: senders.ended.clone(),
+                _ended: ended.clone(),
             };
             dependencies.runtime.spawn(task.run());
             self.start_log_writer(index, batches, dependencies.transport.clone())?;
         }
-        for (index, (applier, (_, works))) in appliers.into_iter().zip(receivers.works).enumerate()
-        {
+        for (index, (applier, (_, works))) in appliers.into_iter().zip(works).enumerate() {
             let thread = ApplyThread {
                 index,
                 applier,
@@ -195,9 +159,9 @@ impl<E: SnapshotEngine> Running<E> {
             };
             self.spawn(format!("apply-{index}"), move || thread.run())?;
         }
-        self.start_gate(&dependencies.runtime, senders.ended.clone());
-        self.start_store_fsm(fsm, receivers.requests)?;
-        self.start_workers(receivers.region_jobs, receivers.log_gc)?;
+        self.start_gate(&dependencies.runtime, ended);
+        self.start_store_fsm(fsm, requests)?;
+        self.start_workers(region_jobs, log_gc)?;
         self.start_reclaim()
     }
 
