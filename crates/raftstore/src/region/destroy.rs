@@ -41,12 +41,13 @@ use strata_storage::{
 
 use crate::admin::change_peers::tombstone_of;
 use crate::error::Error;
-use crate::message::apply::{ApplyTask, SplitApplied, Waiting};
+use crate::message::apply::{ApplyTask, SplitApplied};
 use crate::message::job::RegionJob;
 use crate::message::store::StoreRequest;
 use crate::peer::Peer;
-use crate::peer::context::StepContext;
+use crate::peer::context::{Outbox, StepContext};
 use crate::shard::{Destroying, Phase, Shard};
+use crate::time::Now;
 
 /// A placeholder for the Ready number in `Outbox::logged`. It marks a write that deletes a
 /// destroyed peer's log.
@@ -76,13 +77,13 @@ impl<E: Engine> Peer<E> {
 
     /// Fails all pending requests. Proposals fail with `Undetermined`, because the other members
     /// may execute them.
-    fn close(mut self, context: &mut StepContext<'_>) -> (Arc<Region>, PeerMeta) {
+    fn close(mut self, now: Now, out: &mut Outbox) -> (Arc<Region>, PeerMeta) {
         let region_id = self.region.id;
         self.view.bump_data_epoch();
         // Publish that there is no leader. The gate then passes requests on to the shard, which
         // responds with `RegionNotFound`.
         self.leader = 0;
-        self.publish(context.now.monotonic);
+        self.publish(now.monotonic);
         let absent = Error::RegionNotFound { region_id };
         let mut waiting: Vec<_> = self.parked.drain(..).collect();
         waiting.extend(self.take_queued());
@@ -92,7 +93,7 @@ impl<E: Engine> Peer<E> {
         let reads = reads.chain(self.needs_clock_entry.drain(..));
         let replies = replies.chain(reads.map(|read| read.reply));
         let replies = replies.map(|reply| (reply, Err(absent.clone())));
-        context.out.replies.extend(replies);
+        out.replies.extend(replies);
         let proposed = self.proposals.drain(..).map(|proposal| proposal.waiting);
         let fresh = self.fresh.drain(..).map(|fresh| fresh.waiting);
         let unknown = Error::Undetermined {
@@ -100,7 +101,7 @@ impl<E: Engine> Peer<E> {
             leader: None,
         };
         for waiting in proposed.chain(fresh).flatten() {
-            Waiting::refuse(waiting, unknown.clone(), &mut context.out.replies);
+            waiting.refuse(unknown.clone(), &mut out.replies);
         }
         (self.region, self.peer)
     }
@@ -109,7 +110,7 @@ impl<E: Engine> Peer<E> {
 impl<E: Engine> Shard<E> {
     /// Closes every peer that is scheduled for destruction, and submits its tombstone (steps 1 and
     /// 2).
-    pub(crate) fn begin_destroys(&mut self, now: crate::time::Now) {
+    pub(crate) fn begin_destroys(&mut self, now: Now) {
         for region_id in std::mem::take(&mut self.out.destroy) {
             if self
                 .peers
@@ -124,20 +125,7 @@ impl<E: Engine> Shard<E> {
             let Some(peer) = self.peers.remove(&region_id) else {
                 continue;
             };
-            let mut context = StepContext {
-                now,
-                store_id: self.store_id,
-                shortages: &self.shortages,
-                liveness: &self.liveness,
-                throttle: &mut self.throttle,
-                peers: self.peers.len() + 1,
-                shard: self.index,
-                options: &self.options,
-                held_logs: &self.held_logs,
-                metrics: &self.metrics,
-                out: &mut self.out,
-            };
-            let (region, own) = peer.close(&mut context);
+            let (region, own) = peer.close(now, &mut self.out);
             let has_data = !region.peers.is_empty();
             let state = tombstone_of(&region, own);
             let mut batch = WriteBatch::new();
