@@ -275,20 +275,11 @@ impl<E: Engine> Peer<E> {
             return;
         }
         let now = context.now.monotonic;
-        let error = Error::Undetermined {
-            region_id: self.region.id,
-            leader: self.known_leader(),
-        };
+        let error = self.undetermined();
         let grace = context.options.park_time;
         if self.lost_leadership_at.is_some_and(|at| at + grace <= now) {
             self.lost_leadership_at = None;
-            for waiting in self
-                .proposals
-                .drain(..)
-                .flat_map(|proposal| proposal.waiting)
-            {
-                waiting.refuse(error.clone(), &mut context.out.replies);
-            }
+            self.abandon_proposals(context);
         }
         let leads = self.leads();
         for proposal in &mut self.proposals {
@@ -320,19 +311,29 @@ impl<E: Engine> Peer<E> {
     /// The error is `Undetermined`, because the proposals may still be executed. Until an entry of
     /// this term is committed, a replica with the old entries can win an election and commit them.
     pub(crate) fn drop_overwritten(&mut self, context: &mut StepContext<'_>, id: EntryId) {
-        while self
-            .proposals
-            .back()
-            .is_some_and(|last| last.id.index >= id.index)
-        {
-            let overwritten = self.proposals.pop_back().expect("checked above");
-            let error = Error::Undetermined {
-                region_id: self.region.id,
-                leader: self.known_leader(),
-            };
+        while let Some(overwritten) = self.proposals.pop_back_if(|last| last.id.index >= id.index) {
             for waiting in overwritten.waiting {
-                waiting.refuse(error.clone(), &mut context.out.replies);
+                waiting.refuse(self.undetermined(), &mut context.out.replies);
             }
+        }
+    }
+
+    /// Fails all proposals with `Undetermined`, because this peer will not report their outcome.
+    pub(crate) fn abandon_proposals(&mut self, context: &mut StepContext<'_>) {
+        let error = self.undetermined();
+        for waiting in self
+            .proposals
+            .drain(..)
+            .flat_map(|proposal| proposal.waiting)
+        {
+            waiting.refuse(error.clone(), &mut context.out.replies);
+        }
+    }
+
+    fn undetermined(&self) -> Error {
+        Error::Undetermined {
+            region_id: self.region.id,
+            leader: self.known_leader(),
         }
     }
 }

@@ -38,9 +38,8 @@ use strata_storage::snapshot::{MetaError, SnapshotError, begin_install, check_in
 use strata_storage::{Engine, write_region_state};
 
 use crate::admin::merge::leftover::tombstone_of_source;
-use crate::error::Error;
 use crate::local_regions::{find_peer, find_peer_on, range_version};
-use crate::message::apply::{ApplyTask, Proposal};
+use crate::message::apply::ApplyTask;
 use crate::message::store::StoreRequest;
 use crate::peer::Peer;
 use crate::peer::context::StepContext;
@@ -236,18 +235,6 @@ impl<E: Engine> Peer<E> {
         self.raft.advance_append_async(ready);
         if !same_range {
             self.recheck_reads(context);
-        }
-    }
-
-    /// Fails all proposals with `Undetermined`, because this peer will not apply their entries.
-    pub(crate) fn abandon_proposals(&mut self, context: &mut StepContext<'_>) {
-        let error = Error::Undetermined {
-            region_id: self.region.id,
-            leader: self.known_leader(),
-        };
-        let proposals: Vec<Proposal> = self.proposals.drain(..).collect();
-        for waiting in proposals.into_iter().flat_map(|proposal| proposal.waiting) {
-            waiting.refuse(error.clone(), &mut context.out.replies);
         }
     }
 
