@@ -33,7 +33,7 @@ impl<E: Engine> Peer<E> {
     ) {
         if self.admin.waiting.is_some() {
             let busy = busy(context);
-            context.out.replies.push((pending.reply, Err(busy)));
+            context.out.refuse(pending.reply, busy);
             return;
         }
         self.admin.waiting = Some(Box::new(pending));
@@ -51,7 +51,7 @@ impl<E: Engine> Peer<E> {
                 None => self.admin.waiting = Some(pending),
                 Some(error) => {
                     context.metrics.requests_dropped.increment();
-                    context.out.replies.push((pending.reply, Err(error)));
+                    context.out.refuse(pending.reply, error);
                 }
             }
         }
@@ -76,7 +76,7 @@ impl<E: Engine> Peer<E> {
         };
         if let Some(error) = pending.abort_reason(context.now.monotonic) {
             context.metrics.requests_dropped.increment();
-            context.out.replies.push((pending.reply, Err(error)));
+            context.out.refuse(pending.reply, error);
             return;
         }
         // Check the epoch again, because an earlier change may have been applied while the request
@@ -100,7 +100,7 @@ impl<E: Engine> Peer<E> {
                     // state. Send a fresh report.
                     self.report_if_leader(context);
                 }
-                context.out.replies.push((pending.reply, Err(error)));
+                context.out.refuse(pending.reply, error);
             }
         }
     }

@@ -242,22 +242,17 @@ pub fn serve_task<E: Engine>(now: Duration, snapshot: &E::Snapshot, task: ReadTa
         };
     }
     let bytes_max = task.response_bytes_max;
-    match serve::<E>(snapshot, &task.region, &task.body, task.expiry, bytes_max) {
-        Ok(Served::Response(response)) => ReadOutcome::Reply {
-            reply: task.reply,
-            result: Ok(response),
-        },
-        Ok(Served::ClockBehind) => ReadOutcome::NeedsClockEntry(task),
-        Ok(Served::TooLarge) => ReadOutcome::Reply {
-            reply: task.reply,
-            result: Err(response_too_large(&task.region, bytes_max)),
-        },
+    let result = match serve::<E>(snapshot, &task.region, &task.body, task.expiry, bytes_max) {
+        Ok(Served::Response(response)) => Ok(response),
+        Ok(Served::ClockBehind) => return ReadOutcome::NeedsClockEntry(task),
+        Ok(Served::TooLarge) => Err(response_too_large(&task.region, bytes_max)),
         Err(cause) => match cause.damage() {
-            Some(damage) => ReadOutcome::Reply {
-                reply: task.reply,
-                result: Err(task.view.containment().error(damage)),
-            },
-            None => ReadOutcome::Fatal(cause),
+            Some(damage) => Err(task.view.containment().error(damage)),
+            None => return ReadOutcome::Fatal(cause),
         },
+    };
+    ReadOutcome::Reply {
+        reply: task.reply,
+        result,
     }
 }

@@ -88,6 +88,11 @@ impl Outbox {
         !(to_others && to_callers && to_store && to_driver && self.destroy.is_empty())
     }
 
+    /// Queues an error as the response to a request.
+    pub fn refuse(&mut self, reply: Reply, error: Error) {
+        self.replies.push((reply, Err(error)));
+    }
+
     /// Queues a message to a store. Does nothing for `None`.
     pub fn send_to(&mut self, store_id: u64, message: Option<RaftMessage>) {
         if let Some(message) = message {

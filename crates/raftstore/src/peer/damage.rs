@@ -71,7 +71,7 @@ impl<E: Engine> Peer<E> {
         }
     }
 
-    fn not_leader(&self) -> Error {
+    pub(super) fn not_leader(&self) -> Error {
         Error::NotLeader {
             region_id: self.region.id,
             leader: self.known_leader().filter(|_| !self.leads()),
@@ -99,8 +99,7 @@ impl<E: Engine> Peer<E> {
         let mut reads = self.reads.take_confirmed();
         reads.append(&mut self.needs_clock_entry);
         for read in reads {
-            let error = self.not_leader();
-            context.out.replies.push((read.reply, Err(error)));
+            context.out.refuse(read.reply, self.not_leader());
         }
         for pending in self.take_queued() {
             self.on_request(context, pending);

@@ -18,7 +18,7 @@ impl<E: Engine> Peer<E> {
     pub(crate) fn on_request(&mut self, context: &mut StepContext<'_>, pending: PendingRequest) {
         if let Some(error) = pending.abort_reason(context.now.monotonic) {
             context.metrics.requests_dropped.increment();
-            context.out.replies.push((pending.reply, Err(error)));
+            context.out.refuse(pending.reply, error);
             return;
         }
         if self.is_installing() {
@@ -26,7 +26,7 @@ impl<E: Engine> Peer<E> {
                 region_id: self.region.id,
                 leader: self.known_leader(),
             };
-            context.out.replies.push((pending.reply, Err(error)));
+            context.out.refuse(pending.reply, error);
             return;
         }
         // If the known leader has stopped, make the request wait for an election instead of
@@ -51,7 +51,7 @@ impl<E: Engine> Peer<E> {
             Route::NoLeader => Ok(route),
         });
         match route {
-            Err(error) => context.out.replies.push((pending.reply, Err(error))),
+            Err(error) => context.out.refuse(pending.reply, error),
             Ok(Route::NoLeader) => self.park(context, pending),
             Ok(Route::Here) => match &pending.request.body {
                 RequestBody::Read(_)
@@ -92,7 +92,7 @@ impl<E: Engine> Peer<E> {
                     backoff_ms: context.options.park_time.as_millis() as u64,
                 },
             };
-            context.out.replies.push((pending.reply, Err(error)));
+            context.out.refuse(pending.reply, error);
             return;
         }
         context.metrics.requests_parked.increment();
@@ -141,13 +141,12 @@ impl<E: Engine> Peer<E> {
         if self.parked.is_empty() {
             return;
         }
-        let now = context.now.monotonic;
         let park_time = context.options.park_time;
         let error = Error::NotLeader {
             region_id: self.region.id,
             leader: None,
         };
-        refuse_expired(&mut self.parked, context, now, park_time, &error);
+        refuse_expired(&mut self.parked, context, park_time, &error);
     }
 
     /// Proposes queued writes, starts read index rounds, processes Readys until none is left, and

@@ -335,13 +335,13 @@ impl<E: Engine> Peer<E> {
 pub(crate) fn refuse_expired(
     queue: &mut VecDeque<PendingRequest>,
     context: &mut StepContext<'_>,
-    now: Duration,
     park_time: Duration,
     error: &Error,
 ) {
     if queue.is_empty() {
         return;
     }
+    let now = context.now.monotonic;
     for pending in std::mem::take(queue) {
         let refusal = pending
             .abort_reason(now)
@@ -350,7 +350,7 @@ pub(crate) fn refuse_expired(
             None => queue.push_back(pending),
             Some(refusal) => {
                 context.metrics.requests_dropped.increment();
-                context.out.replies.push((pending.reply, Err(refusal)));
+                context.out.refuse(pending.reply, refusal);
             }
         }
     }

@@ -61,7 +61,7 @@ impl<E: Engine> Peer<E> {
         );
         if let Some(error) = self.check_space(context, &pending.request.body) {
             context.metrics.requests_disk_full.increment();
-            context.out.replies.push((pending.reply, Err(error)));
+            context.out.refuse(pending.reply, error);
             return;
         }
         let now = context.now.monotonic;
@@ -69,7 +69,7 @@ impl<E: Engine> Peer<E> {
         let wait = is_throttled.then(|| context.throttle.wait(now));
         if let Err(error) = self.writes.admit(now, context.options, &pending, wait) {
             context.metrics.requests_busy.increment();
-            context.out.replies.push((pending.reply, Err(error)));
+            context.out.refuse(pending.reply, error);
             return;
         }
         if is_throttled {
@@ -124,7 +124,7 @@ impl<E: Engine> Peer<E> {
             let refusal = pending.abort_reason(context.now.monotonic);
             if let Some(error) = refusal.or_else(|| self.check_term(&pending)) {
                 context.metrics.requests_dropped.increment();
-                context.out.replies.push((pending.reply, Err(error)));
+                context.out.refuse(pending.reply, error);
                 continue;
             }
             bytes += pending.bytes;
@@ -217,11 +217,7 @@ impl<E: Engine> Peer<E> {
             .clock_proposed_at
             .is_some_and(|at| now < at + CLOCK_INTERVAL);
         if !self.leads() {
-            let error = Error::NotLeader {
-                region_id: self.region.id,
-                leader: self.known_leader(),
-            };
-            context.out.replies.push((read.reply, Err(error)));
+            context.out.refuse(read.reply, self.not_leader());
         } else if recent {
             context.out.reads.push(read);
         } else {
@@ -259,9 +255,8 @@ impl<E: Engine> Peer<E> {
             return;
         }
         let (max_wait, error) = Writes::expiry(context.options);
-        let now = context.now.monotonic;
         let mut waiting = self.writes.take();
-        refuse_expired(&mut waiting, context, now, max_wait, &error);
+        refuse_expired(&mut waiting, context, max_wait, &error);
         waiting
             .into_iter()
             .for_each(|pending| self.writes.push_back(pending));

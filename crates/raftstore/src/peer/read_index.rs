@@ -54,7 +54,7 @@ impl<E: Engine> Peer<E> {
                 reason: "too many reads are waiting for a read index",
                 backoff_ms: context.options.park_time.as_millis() as u64,
             };
-            context.out.replies.push((pending.reply, Err(error)));
+            context.out.refuse(pending.reply, error);
             return;
         }
         if is_sure {
@@ -149,16 +149,13 @@ impl<E: Engine> Peer<E> {
         let error = if self.leads() {
             Error::ReadIndexNotReady { region_id }
         } else {
-            Error::NotLeader {
-                region_id,
-                leader: self.known_leader(),
-            }
+            self.not_leader()
         };
-        refuse_expired(&mut self.reads.asking, context, now, park_time, &error);
+        refuse_expired(&mut self.reads.asking, context, park_time, &error);
         for round in &mut self.reads.rounds {
             // `park_time` does not apply to reads that are already in a round. They expire only at
             // their own deadline.
-            refuse_expired(&mut round.reads, context, now, Duration::MAX / 2, &error);
+            refuse_expired(&mut round.reads, context, Duration::MAX / 2, &error);
         }
         self.reads.rounds.retain(|round| !round.reads.is_empty());
         for (_, task) in self
@@ -168,7 +165,7 @@ impl<E: Engine> Peer<E> {
         {
             context.metrics.requests_dropped.increment();
             let error = task.abort_reason(now).unwrap_or(Error::DeadlineExceeded);
-            context.out.replies.push((task.reply, Err(error)));
+            context.out.refuse(task.reply, error);
         }
         self.repeat_rounds(context);
     }

@@ -106,10 +106,7 @@ impl<E: Engine> Peer<E> {
         if let Some(error) = transfer.pending.abort_reason(now).or(late)
             && let Some(transfer) = self.transfer.take()
         {
-            context
-                .out
-                .replies
-                .push((transfer.pending.reply, Err(error)));
+            context.out.refuse(transfer.pending.reply, error);
         }
     }
 }

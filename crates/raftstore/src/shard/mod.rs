@@ -421,7 +421,7 @@ impl<E: Engine> Shard<E> {
 
     fn refuse_unknown(&mut self, reply: Reply, region_id: u64) {
         let error = Error::RegionNotFound { region_id };
-        self.out.replies.push((reply, Err(error)));
+        self.out.refuse(reply, error);
     }
 
     fn on_log_persisted(&mut self, now: Now, number: u64) {
