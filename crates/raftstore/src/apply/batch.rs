@@ -9,17 +9,17 @@ use bytes::Bytes;
 use prost::Message as _;
 use strata_proto::eraftpb::{Entry, EntryType};
 use strata_proto::metapb::Region;
-use strata_proto::raft_serverpb::{PeerState, RegionLocalState};
-use strata_proto::stratapb::{DataCommand, EntryCommand, RaftApplyState};
+use strata_proto::raft_serverpb::RegionLocalState;
+use strata_proto::stratapb::{DataCommand, EntryCommand, MergeStatus, RaftApplyState};
 use strata_raft::EntryId;
-use strata_storage::{Engine, write_region_state};
+use strata_storage::{Cf, Engine, RecordKind, keys, live_region_state, record, write_region_state};
 
 use crate::apply::budget::BatchBudget;
 use crate::apply::command::{CommandContext, execute};
 use crate::apply::overlay::Overlay;
 use crate::apply::peer::{ApplyPeer, Held};
 use crate::error::Error;
-use crate::fatal::ApplyError;
+use crate::fatal::{ApplyError, ReadError};
 use crate::journal::Journal;
 use crate::local_regions::range_version;
 use crate::message::apply::{ApplyOutput, EntriesTask, RegionChange, Waiting};
@@ -261,13 +261,22 @@ impl<E: Engine> ApplyBatch<'_, E> {
         );
     }
 
+    /// Reads a region's record, including the changes of this batch.
+    pub(crate) fn read_region(
+        &mut self,
+        region_id: u64,
+    ) -> Result<Option<RegionLocalState>, ReadError> {
+        let key = keys::region_state(region_id);
+        let Some(stored) = self.overlay.get(self.kv, Cf::Raft, &key)? else {
+            return Ok(None);
+        };
+        let state = record::decode(RecordKind::RegionLocalState, &key, &stored)?;
+        Ok(Some(state))
+    }
+
     /// Writes the record of a region that has a live peer on this store.
     pub(crate) fn write_region(&mut self, region: &Region) {
-        let state = RegionLocalState {
-            state: PeerState::Normal.into(),
-            region: Some(region.clone()),
-            ..RegionLocalState::default()
-        };
+        let state = live_region_state(region, &MergeStatus::default());
         write_region_state(self.overlay.batch_mut(), &state);
     }
 

@@ -5,10 +5,9 @@ use std::sync::Arc;
 
 use strata_planted_faults::planted;
 use strata_proto::metapb::{Region, RegionEpoch};
-use strata_proto::raft_serverpb::RegionLocalState;
 use strata_proto::stratapb::merge_command::Step;
 use strata_proto::stratapb::{MergeAttempt, MergeCommand, MergeStatus};
-use strata_storage::{Cf, Engine, RecordKind, keys, live_region_state, record, write_region_state};
+use strata_storage::{Engine, live_region_state, write_region_state};
 
 use super::leftover::tombstone_of_source;
 use crate::apply::{ApplyBatch, ApplyPeer};
@@ -107,11 +106,9 @@ impl<E: Engine> ApplyBatch<'_, E> {
 
     /// Reads this store's replica of the source, if that replica is frozen for this merge attempt.
     fn frozen_source(&mut self, attempt: &MergeAttempt) -> Result<Option<Region>, ReadError> {
-        let key = keys::region_state(attempt.source_id);
-        let Some(stored) = self.overlay.get(self.kv, Cf::Raft, &key)? else {
+        let Some(state) = self.read_region(attempt.source_id)? else {
             return Ok(None);
         };
-        let state: RegionLocalState = record::decode(RecordKind::RegionLocalState, &key, &stored)?;
         let frozen = state.strata_merge.and_then(|merge| merge.frozen);
         Ok(state.region.filter(|_| frozen == Some(*attempt)))
     }

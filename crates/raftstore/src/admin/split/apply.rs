@@ -11,17 +11,17 @@ use std::sync::Arc;
 use strata_planted_faults::planted;
 use strata_proto::metapb::{Peer as PeerMeta, Region};
 use strata_proto::raft_cmdpb::BatchSplitRequest;
-use strata_proto::raft_serverpb::{PeerState, RegionLocalState};
+use strata_proto::raft_serverpb::PeerState;
 use strata_proto::stratapb::ClientSession;
 use strata_storage::bootstrap::first_apply_state;
 use strata_storage::snapshot::clear_region;
-use strata_storage::{Cf, Engine, RecordKind, keys, record, write_apply_state};
+use strata_storage::{Cf, Engine, keys, record, write_apply_state};
 
 use super::region::split_region;
 use crate::apply::sessions::{SessionContext, SessionId, SessionTable};
 use crate::apply::{ApplyBatch, ApplyPeer, clock_of};
 use crate::error::{Error, InvalidRequest};
-use crate::fatal::{ApplyError, ReadError};
+use crate::fatal::ApplyError;
 use crate::local_regions::find_peer_on;
 use crate::message::apply::{RegionChange, SplitApplied};
 use crate::request::RegionResponse;
@@ -84,16 +84,7 @@ impl<E: Engine> ApplyBatch<'_, E> {
                 peer.region.id, self.store_id
             )
         });
-        let key = keys::region_state(part.id);
-        let found = self
-            .overlay
-            .get(self.kv, Cf::Raft, &key)
-            .map_err(ReadError::from)?;
-        let found: Option<RegionLocalState> = found
-            .map(|stored| record::decode(RecordKind::RegionLocalState, &key, &stored))
-            .transpose()
-            .map_err(ReadError::from)?;
-        if let Some(found) = found {
+        if let Some(found) = self.read_region(part.id)? {
             // If the new region already has a record, that record must be a tombstone. Such a
             // tombstone can only have been written before this store held the old region. At that
             // time, a Raft message created a peer of the new region, and a later message destroyed
