@@ -95,13 +95,7 @@ impl From<EngineError> for SystemViewError {
 
 /// The system region's records in an engine snapshot.
 pub(crate) struct SnapshotSystemView<V> {
-    view: V,
-}
-
-impl<V: ReadView> SnapshotSystemView<V> {
-    pub(crate) fn new(view: V) -> Self {
-        SnapshotSystemView { view }
-    }
+    pub view: V,
 }
 
 impl<V: ReadView + Send + Sync> SystemView for SnapshotSystemView<V> {

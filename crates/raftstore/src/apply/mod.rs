@@ -40,7 +40,7 @@ use std::sync::Arc;
 
 use strata_proto::metapb::Region;
 use strata_proto::stratapb::{MergeStatus, RaftApplyState};
-use strata_storage::{Change, Engine, WriteBatch, write_apply_state};
+use strata_storage::{Change, Engine, write_apply_state};
 
 pub(crate) use crate::apply::batch::{ApplyBatch, clock_of};
 use crate::apply::budget::BatchBudget;
@@ -149,14 +149,6 @@ impl ApplyShard {
         tasks: Vec<ApplyTask>,
         budget: BatchBudget,
     ) -> Result<ApplyOutput, ApplyError> {
-        let output = ApplyOutput {
-            batch: WriteBatch::new(),
-            replies: Vec::new(),
-            writes: Vec::new(),
-            reads: Vec::new(),
-            applied: Vec::new(),
-            rest: Vec::new(),
-        };
         let (system, metrics) = (self.system.clone(), self.metrics.clone());
         let journal = self.journal.clone();
         let mut batch = ApplyBatch {
@@ -169,7 +161,7 @@ impl ApplyShard {
             changes: Vec::new(),
             response_bytes: 0,
             budget,
-            output,
+            output: ApplyOutput::default(),
         };
         let mut progress: BTreeMap<u64, RegionProgress> = BTreeMap::new();
         let mut tasks = VecDeque::from(tasks);
@@ -198,13 +190,8 @@ impl ApplyShard {
             });
         }
         self.metrics.apply_batches.increment();
-        let ApplyBatch {
-            overlay,
-            mut output,
-            ..
-        } = batch;
-        output.batch = overlay.into_batch();
-        Ok(output)
+        batch.output.batch = batch.overlay.into_batch();
+        Ok(batch.output)
     }
 
     /// Executes a task, and returns the part of it that did not fit in the batch.

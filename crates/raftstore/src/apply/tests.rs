@@ -16,7 +16,9 @@ use strata_proto::stratapb::{
     WriteCommand, data_command::Body,
 };
 use strata_raft::EntryId;
-use strata_storage::{Cf, Durability, EngineKind, MemEngine, ReadView, keys, raw_value};
+use strata_storage::{
+    Cf, Durability, EngineKind, MemEngine, ReadView, WriteBatch, keys, raw_value,
+};
 
 use super::*;
 use crate::error::Error;

@@ -271,7 +271,7 @@ pub struct Applied {
 ///
 /// The driver must write `batch` first. Only then does it deliver the replies, serve the reads and
 /// send `applied` to the regions' shards.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct ApplyOutput {
     /// The batch to write to the data engine.
     pub batch: WriteBatch,

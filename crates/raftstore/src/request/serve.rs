@@ -59,7 +59,9 @@ pub fn serve<E: Engine>(
 ) -> Result<Served, ReadError> {
     match body {
         ReadBody::System => {
-            let view = SnapshotSystemView::new(snapshot.clone());
+            let view = SnapshotSystemView {
+                view: snapshot.clone(),
+            };
             Ok(Served::Response(RegionResponse::System(Arc::new(view))))
         }
         ReadBody::Snapshot { term } => {

@@ -12,7 +12,7 @@ use crate::time::{MajorityClock, Now};
 /// leases expire during a suspension too.
 pub(super) fn monotonic() -> Duration {
     let time = clock_gettime(ClockId::CLOCK_BOOTTIME).expect("every Linux has CLOCK_BOOTTIME");
-    Duration::new(time.tv_sec() as u64, time.tv_nsec() as u32)
+    time.into()
 }
 
 /// A store's monotonic and wall clocks. The local wall clock is checked against the wall clock of

@@ -16,7 +16,7 @@ use strata_storage::Engine;
 
 use super::inbox::Inbox;
 use super::mailbox::MailReceiver;
-use super::threads::stop_process;
+use super::threads::or_stop;
 use super::{Transport, clock};
 use crate::message::shard::{LogBatch, ShardEvent};
 use crate::metrics::StoreMetrics;
@@ -55,10 +55,7 @@ pub(super) fn run_log_writer<E: Engine>(
         let in_progress = gathered
             .sync
             .then(|| metrics.log_syncs_in_progress.begin(begun));
-        let written = match write_log(raft, gathered) {
-            Ok(written) => written,
-            Err(error) => stop_process(logger, &error.to_string()),
-        };
+        let written = or_stop(logger, write_log(raft, gathered));
         drop(in_progress);
         if written.synced {
             stages.record_log_write(begun, clock::monotonic());

@@ -383,9 +383,7 @@ impl<E: Engine> Shard<E> {
             return;
         }
         let region_id = message.region_id;
-        let stepped = self.step_with(now, region_id, message, |peer, context, message| {
-            peer.on_raft_message(context, message);
-        });
+        let stepped = self.step_with(now, region_id, message, Peer::on_raft_message);
         if let Err(message) = stepped {
             self.on_unknown_region(message);
         }
@@ -401,9 +399,7 @@ impl<E: Engine> Shard<E> {
         };
         pending.cancellation.timeline.enter(stage, now.monotonic);
         let region_id = pending.request.header.region_id;
-        let stepped = self.step_with(now, region_id, pending, |peer, context, pending| {
-            peer.on_request(context, pending);
-        });
+        let stepped = self.step_with(now, region_id, pending, Peer::on_request);
         if let Err(pending) = stepped {
             self.refuse_unknown(pending.reply, region_id);
         }
@@ -411,9 +407,7 @@ impl<E: Engine> Shard<E> {
 
     fn on_needs_clock_entry(&mut self, now: Now, read: ReadTask) {
         let region_id = read.region.id;
-        let stepped = self.step_with(now, region_id, read, |peer, context, read| {
-            peer.on_needs_clock_entry(context, read);
-        });
+        let stepped = self.step_with(now, region_id, read, Peer::on_needs_clock_entry);
         if let Err(read) = stepped {
             self.refuse_unknown(read.reply, region_id);
         }
@@ -426,13 +420,7 @@ impl<E: Engine> Shard<E> {
 
     fn on_log_persisted(&mut self, now: Now, number: u64) {
         self.log.check_response(number);
-        while self
-            .log
-            .in_flight
-            .front()
-            .is_some_and(|(front, _)| *front <= number)
-        {
-            let (_, readys) = self.log.in_flight.pop_front().expect("checked above");
+        while let Some((_, readys)) = self.log.in_flight.pop_front_if(|(at, _)| *at <= number) {
             for (region_id, ready) in readys {
                 let of_peer = self.step(now, region_id, |peer, context| {
                     peer.on_persisted(context, ready)
@@ -457,9 +445,7 @@ impl<E: Engine> Shard<E> {
             for then in applied.changes.iter().filter_map(RegionChange::after_flush) {
                 self.out.jobs.push(RegionJob::Flush { region_id, then });
             }
-            let stepped = self.step_with(now, region_id, applied, |peer, context, applied| {
-                peer.on_applied(context, applied);
-            });
+            let stepped = self.step_with(now, region_id, applied, Peer::on_applied);
             if let Err(left) = stepped {
                 self.on_applied_without_peer(left);
             }
@@ -488,9 +474,7 @@ impl<E: Engine> Shard<E> {
     fn on_report_all(&mut self, now: Now) {
         let leaders = self.peers().filter(|peer| peer.leads());
         for region_id in Vec::from_iter(leaders.map(Peer::region_id)) {
-            self.step(now, region_id, |peer, context| {
-                peer.report_if_leader(context)
-            });
+            self.step(now, region_id, Peer::report_if_leader);
         }
     }
 }
