@@ -62,11 +62,7 @@ impl DiskEngine {
     /// If the options are invalid, the logs are corrupt or RocksDB fails. In the first two cases
     /// nothing is modified.
     pub fn open(kind: EngineKind, dir: &Path, options: &EngineOptions) -> Result<Self, OpenError> {
-        let with = OpenWith {
-            cache: &options.new_cache(),
-            create: true,
-            keep: None,
-        };
+        let with = OpenWith::new(options, true);
         Self::open_with(kind, dir, options, with)
     }
 
@@ -74,7 +70,7 @@ impl DiskEngine {
         kind: EngineKind,
         dir: &Path,
         options: &EngineOptions,
-        with: OpenWith<'_>,
+        with: OpenWith,
     ) -> Result<Self, OpenError> {
         options.validate()?;
         match kind {
@@ -147,7 +143,7 @@ impl DiskReader {
         kind: EngineKind,
         dir: &Path,
         options: &EngineOptions,
-        with: OpenWith<'_>,
+        with: OpenWith,
     ) -> Result<Self, OpenError> {
         match kind {
             EngineKind::Kv => RocksReader::open(dir, options, with).map(Self::Rocks),

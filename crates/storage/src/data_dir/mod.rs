@@ -306,15 +306,13 @@ fn open_engines(
     create: bool,
     lock: &Arc<DataDirLock>,
 ) -> Result<Engines<DiskEngine>, DataDirError> {
-    let cache = options.new_cache();
+    let with = OpenWith {
+        keep: Some(lock.clone()),
+        ..OpenWith::new(options, create)
+    };
     let open = |kind: EngineKind| {
-        let with = OpenWith {
-            cache: &cache,
-            create,
-            keep: Some(lock.clone()),
-        };
         let dir = files::engine_dir(path, kind, options.raft_engine);
-        DiskEngine::open_with(kind, &dir, options, with)
+        DiskEngine::open_with(kind, &dir, options, with.clone())
     };
     // Open the Raft engine first, because any damage to it must stop the node.
     let raft = open(EngineKind::Raft)?;

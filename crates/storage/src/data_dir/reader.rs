@@ -41,15 +41,13 @@ impl DataDirReader {
             raft_engine,
             ..options.clone()
         };
-        let cache = options.new_cache();
+        let with = OpenWith {
+            keep: Some(lock.clone()),
+            ..OpenWith::new(options, false)
+        };
         let open = |kind: EngineKind| {
-            let with = OpenWith {
-                cache: &cache,
-                create: false,
-                keep: Some(lock.clone()),
-            };
             let dir = files::engine_dir(path, kind, raft_engine);
-            DiskReader::open(kind, &dir, options, with)
+            DiskReader::open(kind, &dir, options, with.clone())
         };
         // Check that the engines exist. The node may have been killed during its first startup,
         // before it created them.

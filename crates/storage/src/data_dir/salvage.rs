@@ -165,11 +165,7 @@ impl Opening<'_> {
     fn open_raft(&mut self) -> Result<Box<dyn ReadView + Send + Sync>, DataDirError> {
         let (kind, options) = (EngineKind::Raft, self.options);
         let dir = files::engine_dir(self.path, kind, options.raft_engine);
-        let with = OpenWith {
-            cache: &options.new_cache(),
-            create: false,
-            keep: None,
-        };
+        let with = OpenWith::new(options, false);
         match DiskReader::open(kind, &dir, options, with) {
             Ok(intact) => return Ok(Box::new(intact)),
             // A crash tore a write that was never acknowledged, so nothing is lost.

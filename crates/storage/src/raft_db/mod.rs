@@ -120,7 +120,7 @@ impl RaftDbEngine {
     pub(crate) fn open(
         dir: &Path,
         options: &EngineOptions,
-        with: OpenWith<'_>,
+        with: OpenWith,
     ) -> Result<Self, OpenError> {
         if with.create {
             std::fs::create_dir_all(dir)

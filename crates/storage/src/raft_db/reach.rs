@@ -50,7 +50,7 @@ pub(super) fn last_number(db: &crate::rocks::Database) -> Result<u64, String> {
 pub(crate) fn open_read_only(
     dir: &Path,
     options: &EngineOptions,
-    with: OpenWith<'_>,
+    with: OpenWith,
 ) -> Result<RocksReader, OpenError> {
     let reach = Reach::of(dir, options, &with)?;
     // Refuse a WAL with a torn write. A read-only open cannot truncate it, and RocksDB might read
@@ -67,24 +67,20 @@ pub(crate) fn open_read_only(
 /// Truncates the WAL of a scratch copy at the first corruption, even if synced batches are lost.
 pub(crate) fn truncate_at_damage(dir: &Path, options: &EngineOptions) -> Result<(), OpenError> {
     let unreadable = |error: io::Error| OpenError::unreadable_logs(dir, &error);
-    let with = OpenWith {
-        cache: &options.new_cache(),
-        create: false,
-        keep: None,
-    };
+    let with = OpenWith::new(options, false);
     let logs = scan_logs(dir).map_err(unreadable)?;
     let first = logs
         .iter()
         .find_map(|log| log.batches)
         .map_or(0, |(first, _)| first);
-    let tables = number_in_tables(dir, options, &with).unwrap_or(first.saturating_sub(1));
+    let tables = number_in_tables(dir, options, with).unwrap_or(first.saturating_sub(1));
     reach(tables, 0, logs).truncate(dir).map_err(unreadable)
 }
 
 impl Reach {
     /// Scans the tables and WAL files in `dir`. Returns an error if the database is not safe to
     /// open.
-    pub fn of(dir: &Path, options: &EngineOptions, with: &OpenWith<'_>) -> Result<Self, OpenError> {
+    pub fn of(dir: &Path, options: &EngineOptions, with: &OpenWith) -> Result<Self, OpenError> {
         let unreadable = |error: io::Error| OpenError::unreadable_logs(dir, &error);
         let marker = read_marker(&marker_dir(dir));
         let marker = marker.map_err(|error| OpenError::of_raft_log(dir, error))?;
@@ -100,7 +96,7 @@ impl Reach {
                 stop: None,
             });
         }
-        let tables = number_in_tables(dir, options, with)?;
+        let tables = number_in_tables(dir, options, with.clone())?;
         let logs = scan_logs(dir).map_err(unreadable)?;
         // After a power cut, the synced marker may be stale. Each batch in the WAL also records the
         // number of the last synced batch, so use the highest number from either source.
@@ -176,16 +172,7 @@ impl Reach {
 
 /// Returns the number of the last batch that was flushed to the tables. Batches up to this number
 /// are not needed from the WAL.
-fn number_in_tables(
-    dir: &Path,
-    options: &EngineOptions,
-    with: &OpenWith<'_>,
-) -> Result<u64, OpenError> {
-    let with = OpenWith {
-        cache: with.cache,
-        create: false,
-        keep: None,
-    };
+fn number_in_tables(dir: &Path, options: &EngineOptions, with: OpenWith) -> Result<u64, OpenError> {
     // Pass the parent directory to RocksDB as the WAL directory. RocksDB finds no WAL files there,
     // so it reads only the tables.
     let parent = dir.parent().filter(|parent| *parent != Path::new(""));

@@ -35,9 +35,9 @@ fn options_of(raft_memtable_bytes: usize) -> EngineOptions {
     }
 }
 
-fn with(cache: &rocksdb::Cache, create: bool) -> OpenWith<'_> {
+fn with(cache: &rocksdb::Cache, create: bool) -> OpenWith {
     OpenWith {
-        cache,
+        cache: cache.clone(),
         create,
         keep: None,
     }

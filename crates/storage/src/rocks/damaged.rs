@@ -62,11 +62,7 @@ impl RocksEngine {
         options: &EngineOptions,
         purpose: Purpose,
     ) -> Result<Self, OpenError> {
-        let with = OpenWith {
-            cache: &options.new_cache(),
-            create: false,
-            keep: None,
-        };
+        let with = OpenWith::new(options, false);
         Self::open_for(kind, dir, options, with, purpose)
     }
 

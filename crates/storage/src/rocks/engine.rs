@@ -85,13 +85,25 @@ pub(crate) struct Inner {
 }
 
 /// Parameters for opening an engine, in addition to its settings.
-pub(crate) struct OpenWith<'a> {
+#[derive(Clone)]
+pub(crate) struct OpenWith {
     /// Block cache, shared with the other engine.
-    pub(crate) cache: &'a Cache,
+    pub(crate) cache: Cache,
     /// Whether to create the database if it does not exist.
     pub(crate) create: bool,
     /// A resource that must outlive the database.
     pub(crate) keep: Option<Arc<dyn Send + Sync>>,
+}
+
+impl OpenWith {
+    /// Returns parameters with a new block cache, and with no resource to keep.
+    pub(crate) fn new(options: &EngineOptions, create: bool) -> Self {
+        Self {
+            cache: options.new_cache(),
+            create,
+            keep: None,
+        }
+    }
 }
 
 /// The purpose for which a database is opened.
@@ -113,11 +125,7 @@ impl RocksEngine {
     /// If the options are invalid, the WAL is corrupt or RocksDB fails. In the first two cases
     /// nothing is modified.
     pub fn open(dir: &Path, options: &EngineOptions) -> Result<Self, OpenError> {
-        let with = OpenWith {
-            cache: &options.new_cache(),
-            create: true,
-            keep: None,
-        };
+        let with = OpenWith::new(options, true);
         Self::open_with(EngineKind::Kv, dir, options, with).inspect(Self::allow_blobs)
     }
 
@@ -125,7 +133,7 @@ impl RocksEngine {
         kind: EngineKind,
         dir: &Path,
         options: &EngineOptions,
-        with: OpenWith<'_>,
+        with: OpenWith,
     ) -> Result<Self, OpenError> {
         check_readable(kind, dir)?;
         Self::open_for(kind, dir, options, with, Purpose::Node).inspect(Self::check_blob_sizes)
@@ -135,7 +143,7 @@ impl RocksEngine {
         kind: EngineKind,
         dir: &Path,
         options: &EngineOptions,
-        with: OpenWith<'_>,
+        with: OpenWith,
         purpose: Purpose,
     ) -> Result<Self, OpenError> {
         options.validate()?;
@@ -154,7 +162,7 @@ impl RocksEngine {
         let detector = Detector::new(kind, damage);
         let clocks = ExpiryClocks::new();
         let families = to_open(kind, dir).map(|cf| {
-            let mut settings = options.column_family(cf, with.cache, &clocks);
+            let mut settings = options.column_family(cf, &with.cache, &clocks);
             settings.set_disable_auto_compactions(purpose != Purpose::Node || is_held);
             detector.lift_write_stops(&mut settings);
             ColumnFamilyDescriptor::new(cf.name(), settings)
@@ -211,7 +219,7 @@ impl Inner {
         dir: &Path,
         logs: Option<&Path>,
         options: &EngineOptions,
-        with: OpenWith<'_>,
+        with: OpenWith,
     ) -> Result<Self, OpenError> {
         options.validate()?;
         check_current(kind, dir)?;
@@ -220,7 +228,7 @@ impl Inner {
         }
         let clocks = ExpiryClocks::new();
         let families = to_open(kind, dir).map(|cf| {
-            let settings = options.column_family(cf, with.cache, &clocks);
+            let settings = options.column_family(cf, &with.cache, &clocks);
             ColumnFamilyDescriptor::new(cf.name(), settings)
         });
         let mut database = options.database(kind, false);
@@ -242,7 +250,7 @@ impl Inner {
         db: Database,
         kind: EngineKind,
         options: &EngineOptions,
-        with: OpenWith<'_>,
+        with: OpenWith,
         clocks: ExpiryClocks,
         detector: Arc<Detector>,
     ) -> Self {
@@ -250,7 +258,7 @@ impl Inner {
             // SAFETY: `families` and `db` are both fields of `Inner`, which drops `families` first.
             families: unsafe { Families::of(&db, kind) },
             db,
-            settings: (options.clone(), with.cache.clone()),
+            settings: (options.clone(), with.cache),
             kind,
             wal: options.wal(kind),
             clocks,

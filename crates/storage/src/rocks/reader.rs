@@ -27,7 +27,7 @@ impl RocksReader {
     pub(crate) fn open(
         dir: &Path,
         options: &EngineOptions,
-        with: OpenWith<'_>,
+        with: OpenWith,
     ) -> Result<Self, OpenError> {
         let inner = Inner::open_read_only(EngineKind::Kv, dir, None, options, with)?;
         Ok(Self::new(inner))

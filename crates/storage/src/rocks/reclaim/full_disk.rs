@@ -210,11 +210,7 @@ mod tests {
     #[test]
     fn raft_engine_is_flushed_only_if_its_next_wal_fits() {
         let (dir, options) = (tempfile::tempdir().unwrap(), EngineOptions::default());
-        let with = crate::rocks::engine::OpenWith {
-            cache: &options.new_cache(),
-            create: true,
-            keep: None,
-        };
+        let with = crate::rocks::engine::OpenWith::new(&options, true);
         let engine = RocksEngine::open_with(EngineKind::Raft, dir.path(), &options, with).unwrap();
         let mut batch = WriteBatch::new();
         batch.put(Cf::RaftLog, vec![1], vec![2]);

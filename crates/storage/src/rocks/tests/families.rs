@@ -27,11 +27,7 @@ fn without_wal() -> EngineOptions {
 }
 
 fn open_read_only(directory: &Path) -> RocksReader {
-    let with = OpenWith {
-        cache: &options().new_cache(),
-        create: false,
-        keep: None,
-    };
+    let with = OpenWith::new(&options(), false);
     RocksReader::open(directory, &options(), with).unwrap()
 }
 

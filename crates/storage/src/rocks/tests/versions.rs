@@ -167,11 +167,7 @@ fn run(cf: Cf, steps: Vec<Step>) -> Result<(), TestCaseError> {
         compare(&memory, &disk, cf)?;
     }
     drop(both.disk);
-    let with = OpenWith {
-        cache: &options().new_cache(),
-        create: false,
-        keep: None,
-    };
+    let with = OpenWith::new(&options(), false);
     let reader = RocksReader::open(&both.dir.path().join("kv"), &options(), with).unwrap();
     compare(&both.memory, &reader, cf)
 }
