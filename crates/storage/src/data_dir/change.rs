@@ -70,10 +70,9 @@ fn copy(from: &DiskEngine, dir: &Path, options: &EngineOptions) -> Result<(), Da
             Ok(()) => ControlFlow::Continue(()),
             Err(_) => ControlFlow::Break(()),
         }
-    })
-    .map_err(storage)?;
-    written.map_err(storage)?;
-    to.write(&batch, Durability::Synced).map_err(storage)?;
+    })?;
+    written?;
+    to.write(&batch, Durability::Synced)?;
     drop(to);
     compare(from, &open()?)
 }
@@ -91,23 +90,17 @@ fn compare(from: &DiskEngine, to: &DiskEngine) -> Result<(), DataDirError> {
             Ok(true) => ControlFlow::Continue(()),
             _ => ControlFlow::Break(()),
         }
-    })
-    .map_err(storage)?;
+    })?;
     let mut copied = 0u64;
     to.scan(Cf::RaftLog, b"", None, Direction::Forward, &mut |_, _| {
         copied += 1;
         ControlFlow::Continue(())
-    })
-    .map_err(storage)?;
-    if found.map_err(storage)? && keys == copied {
+    })?;
+    if found? && keys == copied {
         return Ok(());
     }
-    Err(storage(EngineError::Corruption {
+    Err(DataDirError::from(EngineError::Corruption {
         engine: EngineKind::Raft,
         detail: format!("the copy has {copied} of {keys} keys, or a value differs"),
     }))
-}
-
-fn storage(error: EngineError) -> DataDirError {
-    DataDirError::Storage(error.into())
 }

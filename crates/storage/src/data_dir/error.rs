@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use crate::engine::EngineError;
 use crate::error::Error;
 use crate::rocks::OpenError;
 
@@ -147,4 +148,10 @@ pub enum DataDirError {
     /// An engine failed, or the engines do not have a consistent store identity.
     #[error(transparent)]
     Storage(#[from] Error),
+}
+
+impl From<EngineError> for DataDirError {
+    fn from(error: EngineError) -> Self {
+        Self::Storage(error.into())
+    }
 }

@@ -139,8 +139,7 @@ impl RaftDbEngine {
             .and_then(|marker| marker.sync().map(|()| marker))
             .map_err(|error| OpenError::unreadable_logs(dir, &error))?;
         let db = RocksEngine::open_with(EngineKind::Raft, dir, options, with)?;
-        let last = reach::last_number(&db.inner.db);
-        let last = last.map_err(|detail| OpenError::refused(dir, detail))?;
+        let last = reach::last_number(dir, &db.inner.db)?;
         reach.check(dir, last)?;
         Ok(Self {
             db,

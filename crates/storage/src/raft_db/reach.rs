@@ -35,13 +35,16 @@ pub(super) fn marker_dir(dir: &Path) -> DiskDir {
 }
 
 /// Returns the number of the last batch in a database, or 0 if there is none.
-pub(super) fn last_number(db: &crate::rocks::Database) -> Result<u64, String> {
+pub(super) fn last_number(dir: &Path, db: &crate::rocks::Database) -> Result<u64, OpenError> {
+    let refused = |detail: String| OpenError::refused(EngineKind::Raft, dir, detail);
     match db.get(BATCH_NUMBER_KEY) {
-        Err(error) => Err(error.into_string()),
+        Err(error) => Err(refused(error.into_string())),
         Ok(None) => Ok(0),
         Ok(Some(value)) => match Mark::decode(&value) {
             Some(mark) => Ok(mark.number),
-            None => Err("the number of the last batch is damaged".to_owned()),
+            None => Err(refused(
+                "the number of the last batch is damaged".to_owned(),
+            )),
         },
     }
 }
@@ -59,7 +62,7 @@ pub(crate) fn open_read_only(
         return Err(OpenError::UnfinishedRaftLog(damage));
     }
     let inner = Inner::open_read_only(EngineKind::Raft, dir, None, options, with)?;
-    let last = last_number(&inner.db).map_err(|detail| OpenError::refused(dir, detail))?;
+    let last = last_number(dir, &inner.db)?;
     reach.check(dir, last)?;
     Ok(RocksReader::new(inner))
 }
@@ -166,7 +169,7 @@ impl Reach {
              synced",
             self.last, self.synced
         );
-        Err(OpenError::refused(dir, detail))
+        Err(OpenError::refused(EngineKind::Raft, dir, detail))
     }
 }
 
@@ -178,7 +181,7 @@ fn number_in_tables(dir: &Path, options: &EngineOptions, with: OpenWith) -> Resu
     let parent = dir.parent().filter(|parent| *parent != Path::new(""));
     let no_logs = parent.unwrap_or(Path::new("."));
     let inner = Inner::open_read_only(EngineKind::Raft, dir, Some(no_logs), options, with)?;
-    last_number(&inner.db).map_err(|detail| OpenError::refused(dir, detail))
+    last_number(dir, &inner.db)
 }
 
 /// Follows the batches in the WAL files until the first gap or corruption, and returns where they

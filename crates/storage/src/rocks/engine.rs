@@ -167,11 +167,7 @@ impl RocksEngine {
             detector.lift_write_stops(&mut settings);
             ColumnFamilyDescriptor::new(cf.name(), settings)
         });
-        let refused = |error| OpenError::Refused {
-            engine: kind,
-            dir: dir.to_owned(),
-            detail: with_advice(error),
-        };
+        let refused = |error| OpenError::refused(kind, dir, error);
         options.start_threads().map_err(refused)?;
         let mut database = options.database(kind, with.create);
         if is_watched {
@@ -236,11 +232,7 @@ impl Inner {
             database.set_wal_dir(logs);
         }
         let db = Database::open_cf_descriptors_read_only(&database, dir, families, false);
-        let db = db.map_err(|error| OpenError::Refused {
-            engine: kind,
-            dir: dir.to_owned(),
-            detail: with_advice(error),
-        })?;
+        let db = db.map_err(|error| OpenError::refused(kind, dir, error))?;
         let detector = Detector::new(kind, Damage::default());
         Ok(Self::new(db, kind, options, with, clocks, detector))
     }

@@ -117,11 +117,10 @@ impl OpenError {
             .to_owned()
     }
 
-    /// Returns the error for a RocksDB Raft engine that fails to open or is inconsistent with its
-    /// WAL.
-    pub(crate) fn refused(dir: &Path, detail: String) -> Self {
+    /// Returns the error for a database that fails to open or is inconsistent with its WAL.
+    pub(crate) fn refused(engine: EngineKind, dir: &Path, detail: impl Into<String>) -> Self {
         Self::Refused {
-            engine: EngineKind::Raft,
+            engine,
             dir: dir.to_owned(),
             detail: with_advice(detail),
         }
@@ -178,11 +177,8 @@ pub(crate) fn check_raft_dir(dir: &Path, create: bool) -> Result<(), OpenError> 
 /// is accepted.
 pub(crate) fn check_current(kind: EngineKind, dir: &Path) -> Result<(), OpenError> {
     if let Some(name) = find_pipe(dir) {
-        return Err(OpenError::Refused {
-            engine: kind,
-            dir: dir.to_owned(),
-            detail: with_advice(format!("{name} is not a regular file")),
-        });
+        let detail = format!("{name} is not a regular file");
+        return Err(OpenError::refused(kind, dir, detail));
     }
     if dir.join("CURRENT").exists() {
         return Ok(());
@@ -221,11 +217,8 @@ pub(super) fn check_readable(kind: EngineKind, dir: &Path) -> Result<(), OpenErr
             && let Err(errno @ (Errno::EACCES | Errno::ELOOP)) =
                 open(&path, OFlag::O_NONBLOCK | OFlag::O_CLOEXEC, Mode::empty())
         {
-            return Err(OpenError::Refused {
-                engine: kind,
-                dir: dir.to_owned(),
-                detail: with_advice(format!("cannot read {}: {}", path.display(), errno.desc())),
-            });
+            let detail = format!("cannot read {}: {}", path.display(), errno.desc());
+            return Err(OpenError::refused(kind, dir, detail));
         }
     }
     Ok(())
