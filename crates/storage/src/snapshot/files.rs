@@ -176,7 +176,7 @@ pub(super) fn write_record<F: FileStore>(
     files.sync_dir()
 }
 
-/// Reads a record. Returns `None` if it does not exist.
+/// Reads a record. Returns `None` if it is missing or corrupt.
 pub(super) fn read_record<F: FileStore, M: Message + Default>(
     files: &F,
     kind: RecordKind,
@@ -188,5 +188,5 @@ pub(super) fn read_record<F: FileStore, M: Message + Default>(
     // Read at most `RECORD_BYTES_MAX` bytes, because a larger file cannot be a valid record. Such a
     // file is read only in part, so its checksum does not match.
     let stored = files.read(name, 0, length.min(RECORD_BYTES_MAX) as usize)?;
-    Ok(Some(record::decode(kind, name.as_bytes(), &stored)?))
+    Ok(record::decode(kind, name.as_bytes(), &stored).ok())
 }

@@ -30,7 +30,6 @@ use super::manager::PartialGuard;
 use super::meta::contents;
 use super::name::{Role, SnapshotKey};
 use super::reference::{CHUNK_BYTES, SnapshotRef, check_length, check_sum, checksum, unknown_file};
-use crate::error::Error;
 use crate::record::RecordKind;
 
 /// Bytes received between two syncs. After a restart, up to this much must be sent again.
@@ -331,15 +330,12 @@ fn read_progress<F: FileStore>(
     meta: &SnapshotMeta,
 ) -> Result<Option<Vec<SnapshotPart>>, SnapshotError> {
     let name = key.name(Role::Progress, F::SUFFIX);
-    match read_record::<F, SnapshotProgress>(files, RecordKind::SnapshotProgress, &name) {
-        Ok(Some(recorded))
-            if recorded.id == meta.id && recorded.parts.len() == meta.files.len() =>
-        {
-            Ok(Some(recorded.parts))
-        }
-        Ok(_) | Err(SnapshotError::Storage(Error::CorruptRecord { .. })) => Ok(None),
-        Err(error) => Err(error),
-    }
+    let recorded: Option<SnapshotProgress> =
+        read_record(files, RecordKind::SnapshotProgress, &name)?;
+    let parts = recorded
+        .filter(|found| found.id == meta.id)
+        .map(|found| found.parts);
+    Ok(parts.filter(|parts| parts.len() == meta.files.len()))
 }
 
 /// Opens a partly received file, and truncates it to the synced length in the progress record. If

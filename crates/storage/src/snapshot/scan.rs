@@ -15,7 +15,6 @@ use super::error::SnapshotError;
 use super::files::{FileStore, read_record};
 use super::meta::{check, contents};
 use super::name::{Origin, Role, SnapshotKey, is_leftover};
-use crate::error::Error;
 use crate::record::RecordKind;
 
 /// Usable snapshots.
@@ -86,15 +85,9 @@ fn read_meta<F: FileStore>(
         return Ok(None);
     }
     let name = key.name(role, F::SUFFIX);
-    match read_record::<F, SnapshotMeta>(files, RecordKind::SnapshotMeta, &name) {
-        Ok(Some(meta)) => {
-            let holds =
-                check(&meta, F::FORM).is_ok() && SnapshotKey::new(key.origin, &meta) == *key;
-            Ok(holds.then_some(meta))
-        }
-        Ok(None) | Err(SnapshotError::Storage(Error::CorruptRecord { .. })) => Ok(None),
-        Err(error) => Err(error),
-    }
+    let meta: Option<SnapshotMeta> = read_record(files, RecordKind::SnapshotMeta, &name)?;
+    Ok(meta
+        .filter(|meta| check(meta, F::FORM).is_ok() && SnapshotKey::new(key.origin, meta) == *key))
 }
 
 fn reopen<F: FileStore>(
