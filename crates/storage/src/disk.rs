@@ -125,7 +125,8 @@ impl DiskEngine {
         self.rocks().map_or(Ok(()), RocksEngine::verify_manifest)
     }
 
-    fn rocks(&self) -> Option<&RocksEngine> {
+    /// Returns the RocksDB database, unless this is the `log` Raft engine.
+    pub(crate) fn rocks(&self) -> Option<&RocksEngine> {
         match self {
             Self::Kv(kv) => Some(kv),
             Self::RaftDb(raft) => Some(&raft.db),

@@ -125,10 +125,8 @@ impl OpenFiles {
     /// # Errors
     /// If the flush fails.
     pub fn flush(&self) -> Result<(), EngineError> {
-        let db = match &self.engine {
-            DiskEngine::Kv(kv) => kv,
-            DiskEngine::RaftDb(raft) => &raft.db,
-            DiskEngine::Raft(_) => return Ok(()),
+        let Some(db) = self.engine.rocks() else {
+            return Ok(());
         };
         if self.displaced_manifest().is_some() {
             // A compaction may end after `restore_manifest`, whose copy still lists its inputs.

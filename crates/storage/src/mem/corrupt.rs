@@ -62,9 +62,11 @@ impl MemEngine {
 impl Shared {
     /// Fails if a key is in a corrupt range.
     pub(super) fn check_key(&self, cf: Cf, key: &[u8]) -> Result<(), EngineError> {
-        let holds = |range: &EngineRange| &range.start[..] <= key && key < &range.end[..];
         let corrupt = self.corrupt.read();
-        match corrupt.iter().any(|(of, range)| *of == cf && holds(range)) {
+        match corrupt
+            .iter()
+            .any(|(of, range)| *of == cf && range.contains(key))
+        {
             true => Err(self.record_corruption(cf)),
             false => Ok(()),
         }

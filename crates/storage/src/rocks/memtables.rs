@@ -93,12 +93,12 @@ impl RocksEngine {
         // Under pressure, RocksDB would wait before it starts the flush.
         let is_idle = pressure.flushes == 0 && pressure.percent == 0;
         let family = inner.handle(Cf::RaftLog)?;
-        let active = (inner.db).property_int_value_cf(family, "rocksdb.cur-size-active-mem-table");
+        let active = inner.property(Cf::RaftLog, "rocksdb.cur-size-active-mem-table");
         let bytes_min = match expects_deletions {
             true => RAFT_MODEST_BYTES.max(inner.settings.0.raft_memtable_bytes / 2),
             false => RAFT_MODEST_BYTES,
         };
-        if is_idle && active.ok().flatten() > Some(bytes_min as u64) {
+        if is_idle && active > bytes_min as u64 {
             let mut options = FlushOptions::default();
             options.set_wait(false);
             let started = inner.db.flush_cf_opt(family, &options);

@@ -52,22 +52,14 @@ impl Content {
         Self::Expiry2,
     ];
 
-    /// Returns the name used in snapshot metadata and file names.
+    /// Returns the name used in snapshot metadata and file names. User data has the name of its
+    /// column family.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
-            Self::Default => "default",
-            Self::Lock => "lock",
-            Self::Write => "write",
-            Self::Raw => "raw",
-            Self::Raw2 => "raw2",
             Self::Session => "session",
             Self::System => "system",
-            Self::Default2 => "default2",
-            Self::Lock2 => "lock2",
-            Self::Write2 => "write2",
-            Self::Expiry => "expiry",
-            Self::Expiry2 => "expiry2",
+            _ => self.cf().name(),
         }
     }
 

@@ -18,6 +18,7 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use parking_lot::Mutex;
+use strata_keys::successor;
 
 use super::GARBAGE_PART;
 use super::blobs::Space;
@@ -145,7 +146,7 @@ impl RocksEngine {
         let max = space.min(group.bytes - group.bytes / GARBAGE_PART);
         let mut live_bytes = 0;
         let clocks = self.inner.clocks.usable();
-        let end = [&group.end[..], b"\0"].concat();
+        let end = successor(&group.end);
         self.scan_inline(cf, &group.start, Some(&end), &mut |key, value| {
             let is_raw = matches!(cf, Cf::Raw | Cf::Raw2);
             if !(is_raw

@@ -6,8 +6,7 @@
 
 use std::sync::atomic::Ordering;
 
-use rocksdb::LiveFile;
-
+use super::tables::Table;
 use crate::engine::{Cf, EngineError};
 use crate::rocks::RocksEngine;
 use crate::rocks::corruption::is_damage;
@@ -26,8 +25,8 @@ impl RocksEngine {
         let families = inner.kind.column_families().iter();
         for &cf in families.filter(|cf| inner.is_uncompacted(**cf)) {
             let tables = self.level0(cf)?;
-            let is_intact = |t: &&LiveFile| !inner.detector.unreadable.lock().contains(&t.name);
-            let sizes = tables.iter().take_while(is_intact).map(|t| t.size as u64);
+            let is_intact = |t: &&Table| !inner.detector.unreadable.lock().contains(&t.name);
+            let sizes = tables.iter().take_while(is_intact).map(|t| t.bytes);
             let count = count_to_merge(sizes, self.free_bytes() / 2);
             if count >= TABLES_MIN {
                 self.merge_tables(cf, &tables[..count])?;
@@ -50,7 +49,7 @@ impl RocksEngine {
             let most = (tables.len() + 1).saturating_sub(inner.paced_files() as usize);
             // RocksDB refuses tables that it is compacting, so try fewer and fewer.
             for newest in (2..=most).rev().map(|count| &tables[..count]) {
-                let bytes: u64 = newest.iter().map(|table| table.size as u64).sum();
+                let bytes: u64 = newest.iter().map(|table| table.bytes).sum();
                 if bytes <= bytes_max && self.merge_tables(cf, newest).is_ok() {
                     break;
                 }
@@ -59,14 +58,13 @@ impl RocksEngine {
     }
 
     /// Lists level 0 from the newest table to the oldest.
-    fn level0(&self, cf: Cf) -> Result<Vec<LiveFile>, EngineError> {
-        let tables = self.inner.db.live_files();
-        let mut tables = tables.map_err(|error| self.inner.read_error(error))?;
-        tables.retain(|table| table.level == 0 && table.column_family_name == cf.name());
+    fn level0(&self, cf: Cf) -> Result<Vec<Table>, EngineError> {
+        let mut tables = self.tables(cf)?;
+        tables.retain(|table| table.level == 0);
         Ok(tables)
     }
 
-    fn merge_tables(&self, cf: Cf, tables: &[LiveFile]) -> Result<(), EngineError> {
+    fn merge_tables(&self, cf: Cf, tables: &[Table]) -> Result<(), EngineError> {
         let inner = &self.inner;
         match self.compact_files(cf, tables.iter().map(|table| &table.name), 0) {
             Err(error) if is_damage(&error) => {
