@@ -90,10 +90,7 @@ impl EntryCache {
 
     /// Drops all entries, because a snapshot replaces the log.
     pub(crate) fn clear(&mut self) {
-        self.entries = VecDeque::new();
-        self.evicted = None;
-        self.first = None;
-        self.bytes = 0;
+        *self = Self::default();
     }
 
     /// Drops the compacted entries, up to and including `index`.

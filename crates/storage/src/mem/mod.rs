@@ -506,13 +506,7 @@ fn apply_change(families: &mut [BTreeMap<Bytes, Bytes>], change: &Change) {
             family.remove(key);
         }
         Change::DeleteRange { start, end, .. } => {
-            let keys: Vec<_> = family
-                .range(start.clone()..end.clone())
-                .map(|(key, _)| key.clone())
-                .collect();
-            for key in keys {
-                family.remove(&key);
-            }
+            family.extract_if(start..end, |_, _| true).for_each(drop);
         }
     }
 }

@@ -184,7 +184,7 @@ pub(crate) fn check_current(kind: EngineKind, dir: &Path) -> Result<(), OpenErro
         return Ok(());
     }
     // Ignore a failure to list the directory here. The later check of the WAL files reports it.
-    let mut names: Vec<_> = std::fs::read_dir(dir)
+    let names = std::fs::read_dir(dir)
         .into_iter()
         .flatten()
         .flatten()
@@ -193,10 +193,8 @@ pub(crate) fn check_current(kind: EngineKind, dir: &Path) -> Result<(), OpenErro
             [".log", ".sst", ".blob"]
                 .iter()
                 .any(|end| name.ends_with(end))
-        })
-        .collect();
-    names.sort();
-    match names.into_iter().next() {
+        });
+    match names.min() {
         None => Ok(()),
         Some(data) => Err(OpenError::CurrentMissing {
             engine: kind,
@@ -226,14 +224,13 @@ pub(super) fn check_readable(kind: EngineKind, dir: &Path) -> Result<(), OpenErr
 
 /// Finds a pipe, socket or device in an engine's directory. RocksDB would block on opening a pipe.
 fn find_pipe(dir: &Path) -> Option<String> {
-    let entries = std::fs::read_dir(dir).ok()?.flatten();
+    let mut entries = std::fs::read_dir(dir).ok()?.flatten();
     let odd = |entry: &std::fs::DirEntry| {
         let kind = entry.file_type();
         kind.is_ok_and(|kind| !kind.is_file() && !kind.is_dir() && !kind.is_symlink())
     };
-    let mut found = entries.filter(odd);
-    found
-        .next()
+    entries
+        .find(odd)
         .map(|entry| entry.file_name().to_string_lossy().into_owned())
 }
 

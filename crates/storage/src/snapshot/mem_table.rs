@@ -1,6 +1,8 @@
 //! The table format of the in-memory engine: a sequence of entries, each with two lengths, a key
 //! and a value. Entries have no checksums, because the file's checksum covers them.
 
+use bytes::Buf as _;
+
 use super::error::SnapshotError;
 use super::files::FileStore;
 use super::mem_files::MemFiles;
@@ -79,15 +81,12 @@ impl SnapshotEngine for MemEngine {
         while offset < length {
             // Report corruption only if the file is too short. Return other read errors unchanged,
             // so that the installation can retry.
-            let header = match files.read(name, offset, HEADER_BYTES) {
+            let mut header = match files.read(name, offset, HEADER_BYTES) {
                 Err(SnapshotError::FileLength { .. }) => return Err(cut()),
                 read => read?,
             };
-            let (key, value) = header.split_at(HEADER_BYTES / 2);
-            let [key, value] = [key, value].map(|part| {
-                let part: [u8; 4] = part.try_into().expect("half a header has four bytes");
-                u64::from(u32::from_be_bytes(part))
-            });
+            let key = u64::from(header.get_u32());
+            let value = u64::from(header.get_u32());
             offset += HEADER_BYTES as u64;
             if key + value > length - offset {
                 return Err(cut());
