@@ -195,13 +195,6 @@ impl MemEngine {
     pub fn durable(&self) -> MemDurable<'_> {
         MemDurable { engine: self }
     }
-
-    fn check_families(&self, batch: &WriteBatch) -> Result<(), EngineError> {
-        batch
-            .changes()
-            .iter()
-            .try_for_each(|change| self.shared.check_family(change.cf()))
-    }
 }
 
 impl Shared {
@@ -355,8 +348,10 @@ impl Engine for MemEngine {
     }
 
     fn write(&self, batch: &WriteBatch, durability: Durability) -> Result<(), EngineError> {
-        self.check_families(batch)?;
         let shared = &self.shared;
+        for change in batch.changes() {
+            shared.check_family(change.cf())?;
+        }
         let mut state = shared.state.write();
         shared.check_writable(&state)?;
         if shared.take_fault(Fault::Write) {

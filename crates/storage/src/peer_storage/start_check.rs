@@ -83,7 +83,15 @@ pub(super) fn check<E: Engine>(engines: &Engines<E>, region_id: u64) -> Result<C
             last_term: last.term,
         }));
     }
-    check_applied_term(&engines.raft, region_id, &apply_state)?;
+    let (index, expected) = (apply_state.applied_index, apply_state.applied_term);
+    let found = term_at(&engines.raft, region_id, &apply_state, index)?;
+    if found != expected {
+        return Err(failure(StartCheckError::TermMismatch {
+            index,
+            found,
+            expected,
+        }));
+    }
     hard_state.commit = hard_state.commit.max(apply_state.applied_index);
     Ok(Checked {
         hard_state,
@@ -189,25 +197,6 @@ fn check_log(
         Some(cause) => Err(Error::StartCheck { region_id, cause }),
         None => Ok(bytes),
     }
-}
-
-fn check_applied_term(
-    raft: &impl ReadView,
-    region_id: u64,
-    apply: &RaftApplyState,
-) -> Result<(), Error> {
-    let index = apply.applied_index;
-    let found = term_at(raft, region_id, apply, index)?;
-    if found == apply.applied_term {
-        return Ok(());
-    }
-    let expected = apply.applied_term;
-    let cause = StartCheckError::TermMismatch {
-        index,
-        found,
-        expected,
-    };
-    Err(Error::StartCheck { region_id, cause })
 }
 
 fn term_at(

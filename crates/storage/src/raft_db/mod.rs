@@ -43,7 +43,7 @@ use crate::engine::{
     Cf, Direction, Durability, Engine, EngineError, EngineKind, EnginePressure, ReadView, Visitor,
 };
 use crate::keys;
-use crate::raft_log::{DiskFile, SyncedMarker, SyncedPoint};
+use crate::raft_log::{DiskDir, DiskFile, SyncedMarker, SyncedPoint};
 use crate::rocks::{
     BATCH_NUMBER_KEY, EngineOptions, OpenError, OpenWith, RocksEngine, RocksSnapshot, put_value,
 };
@@ -135,7 +135,7 @@ impl RaftDbEngine {
             generation: 0,
             sequence: reach.last(),
         };
-        let marker = SyncedMarker::open(&reach::marker_dir(dir), point)
+        let marker = SyncedMarker::open(&DiskDir::new(dir), point)
             .and_then(|marker| marker.sync().map(|()| marker))
             .map_err(|error| OpenError::unreadable_logs(dir, &error))?;
         let db = RocksEngine::open_with(EngineKind::Raft, dir, options, with)?;

@@ -29,11 +29,6 @@ pub(super) struct Reach {
     stop: Option<(WalDamage, Vec<PathBuf>)>,
 }
 
-/// Returns the directory that contains the engine's synced marker.
-pub(super) fn marker_dir(dir: &Path) -> DiskDir {
-    DiskDir::new(dir)
-}
-
 /// Returns the number of the last batch in a database, or 0 if there is none.
 pub(super) fn last_number(dir: &Path, db: &crate::rocks::Database) -> Result<u64, OpenError> {
     let refused = |detail: String| OpenError::refused(EngineKind::Raft, dir, detail);
@@ -85,7 +80,7 @@ impl Reach {
     /// open.
     pub fn of(dir: &Path, options: &EngineOptions, with: &OpenWith) -> Result<Self, OpenError> {
         let unreadable = |error: io::Error| OpenError::unreadable_logs(dir, &error);
-        let marker = read_marker(&marker_dir(dir));
+        let marker = read_marker(&DiskDir::new(dir));
         let marker = marker.map_err(|error| OpenError::of_raft_log(dir, error))?;
         let synced = marker.sequence;
         check_current(EngineKind::Raft, dir)?;

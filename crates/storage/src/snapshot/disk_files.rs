@@ -118,17 +118,6 @@ impl DiskFiles {
             _ => Ok(()),
         }
     }
-
-    fn check_length(&self, name: &str, found: u64, expected: u64) -> Result<(), SnapshotError> {
-        if found == expected {
-            return Ok(());
-        }
-        Err(SnapshotError::FileLength {
-            path: self.display(name),
-            found,
-            expected,
-        })
-    }
 }
 
 /// Starts writing a range of the file to disk, so that the next sync is faster. Errors are ignored
@@ -197,7 +186,14 @@ impl FileStore for DiskFiles {
     fn append(&self, name: &str, offset: u64, data: &[u8]) -> Result<(), SnapshotError> {
         let file = self.open_to_write(name)?;
         let found = file.metadata().map_err(|e| self.error(name, "inspect", &e));
-        self.check_length(name, found?.len(), offset)?;
+        let found = found?.len();
+        if found != offset {
+            return Err(SnapshotError::FileLength {
+                path: self.display(name),
+                found,
+                expected: offset,
+            });
+        }
         file.write_all_at(data, offset).map_err(|error| {
             // Undo a partial write, because a retry expects the old length.
             let _ = file.set_len(offset);

@@ -120,12 +120,14 @@ impl<F: FileStore> SnapshotRef<F> {
             .get(file as usize)
             .ok_or_else(|| unknown_file(&self.meta, file))?;
         let file_meta = &self.meta.files[file as usize];
-        verify(
-            self.manager.files(),
-            name,
-            file_meta.length,
-            file_meta.crc32,
-        )
+        // Planted fault: skip verifying the file against its metadata.
+        if planted!(ResumeOntoForeignParts) {
+            return Ok(());
+        }
+        let files = self.files();
+        check_length(files, name, file_meta.length)?;
+        let hasher = checksum(files, name, file_meta.length)?;
+        check_sum(files, name, &hasher, file_meta.crc32)
     }
 
     /// Like [`SnapshotRef::verify_file`], but skips a file that was verified when it was received
@@ -176,21 +178,6 @@ pub(super) fn checksum<F: FileStore>(
         offset += bytes as u64;
     }
     Ok(hasher)
-}
-
-/// Verifies a file's length and checksum.
-pub(super) fn verify<F: FileStore>(
-    files: &F,
-    name: &str,
-    length: u64,
-    crc32: u32,
-) -> Result<(), SnapshotError> {
-    // Planted fault: skip verifying the file against its metadata.
-    if planted!(ResumeOntoForeignParts) {
-        return Ok(());
-    }
-    check_length(files, name, length)?;
-    check_sum(files, name, &checksum(files, name, length)?, crc32)
 }
 
 /// Checks that a file has the expected length.
