@@ -27,6 +27,8 @@
 //!   Step 1 also deletes those keys, because afterwards no record shows that they belonged to this
 //!   replica.
 
+use std::cmp::Ordering;
+
 use strata_planted_faults::planted;
 use strata_proto::eraftpb::HardState;
 use strata_proto::metapb::Region;
@@ -261,17 +263,15 @@ pub fn recover_install<E: Engine>(
 /// Merges the Raft engine's hard state with the copy saved by the installation. The term and vote
 /// come from the state with the higher term. The commit index comes from the copy.
 fn merge_votes(found: &HardState, copied: &HardState) -> HardState {
-    let (term, vote) = match found.term.cmp(&copied.term) {
-        std::cmp::Ordering::Greater => (found.term, found.vote),
-        std::cmp::Ordering::Less => (copied.term, copied.vote),
+    let voted = match found.term.cmp(&copied.term) {
+        Ordering::Greater => found,
         // A replica votes only once per term, so keep the vote from whichever hard state has one.
-        std::cmp::Ordering::Equal if found.vote != 0 => (found.term, found.vote),
-        std::cmp::Ordering::Equal => (copied.term, copied.vote),
+        Ordering::Equal if found.vote != 0 => found,
+        Ordering::Equal | Ordering::Less => copied,
     };
     HardState {
-        term,
-        vote,
         commit: copied.commit,
+        ..*voted
     }
 }
 
