@@ -312,7 +312,7 @@ impl Schedule {
 
     fn is_free(&self, view: &View, region: &RegionView) -> bool {
         region.is_current
-            && view.store(region.leader).executes_steps
+            && view.store(region.leader).is_live
             && !is_joint(region.region)
             && !self.operators.contains_key(&region.region.id)
             && !self.merges.involves(region.region.id)

@@ -69,11 +69,8 @@ impl Schedule {
                 .cooldowns
                 .get(&id)
                 .map_or(now, |cooldown| cooldown.leader);
-            let (is_pinned, leader) = (
-                cooldown_end > now + FAILURE_COOLDOWN,
-                view.store(region.leader),
-            );
-            if is_pinned || (leader.is_live && !leader.executes_steps) {
+            let is_pinned = cooldown_end > now + FAILURE_COOLDOWN;
+            if is_pinned {
                 self.scatter.waiting.remove(&id);
                 continue;
             }

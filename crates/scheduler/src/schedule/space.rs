@@ -69,14 +69,14 @@ impl StoreView {
     }
 
     fn is_full(&self) -> bool {
-        self.executes_steps && self.spare_bytes == 0
+        self.is_live && self.spare_bytes == 0
     }
 
     /// Returns whether more replicas should leave the store. A full store does not report how much
     /// space it lacks, so it sheds replicas until it reports spare space again.
     pub fn sheds(&self) -> bool {
         let is_low = self.spare_bytes.saturating_add(self.leaving_bytes) < self.headroom() / 2;
-        (self.is_full() || self.executes_steps && is_low) && !planted!(DiskSpaceIgnored)
+        (self.is_full() || self.is_live && is_low) && !planted!(DiskSpaceIgnored)
     }
 }
 

@@ -27,7 +27,6 @@ pub(super) struct StoreView {
     pub is_draining: bool,
     /// The store has reported and is not down.
     pub is_live: bool,
-    pub executes_steps: bool,
     /// The store is not [impaired](is_impaired), and its disk is not full.
     pub is_fit: bool,
     pub is_damaged: bool,
@@ -183,17 +182,14 @@ impl View {
         let mut places = BTreeMap::new();
         let view = |store: &Store| {
             let report = cluster.reports.store(store.id);
-            let condition = report.and_then(|report| report.condition);
+            let condition = report.and_then(|it| it.condition).unwrap_or_default();
+            let spare_bytes = condition.spare_bytes;
             let is_lost = list
                 .and_then(|list| find_record(list, store.id))
                 .is_some_and(|(_, record)| record.lost);
             let stays = state(store) == NodeState::Serving && !is_lost;
             let is_live = report.is_some() && !cluster.reports.is_down(now, store.id);
-            let takes_replicas =
-                stays && is_live && condition.is_some_and(|is| !is.stopping && is.spare_bytes > 0);
-            let is_fit =
-                is_live && condition.is_some_and(|is| !is_impaired(&is) && is.spare_bytes > 0);
-            let spare_bytes = condition.unwrap_or_default().spare_bytes;
+            let is_fit = is_live && !is_impaired(&condition) && spare_bytes > 0;
             let stats = report.and_then(|report| report.stats).unwrap_or_default();
             let mut mismatches = list.iter().flat_map(|list| &list.mismatches);
             let is_odd = mismatches.any(|known| known.odd_stores.contains(&store.id));
@@ -202,20 +198,16 @@ impl View {
                 stays,
                 is_draining: state(store) == NodeState::Removing,
                 is_live,
-                executes_steps: is_live && condition.is_some(),
-                takes_replicas,
+                takes_replicas: stays && is_live && !condition.stopping && spare_bytes > 0,
                 is_fit,
                 is_damaged: cluster.files.damaged.contains(&store.id),
                 verification: cluster.files.result(store.id).cloned(),
-                is_throttled: is_live && condition.is_some_and(|is| is.throttled),
+                is_throttled: is_live && condition.throttled,
                 is_odd,
                 has_setback: is_live
-                    && condition
-                        .is_some_and(|is| !is.stopping && (is.refuses_leaders || is.has_bad_links)),
-                takes_leaders: stays
-                    && is_fit
-                    && !is_odd
-                    && condition.is_some_and(|is| !is.has_bad_links),
+                    && !condition.stopping
+                    && (condition.refuses_leaders || condition.has_bad_links),
+                takes_leaders: stays && is_fit && !is_odd && !condition.has_bad_links,
                 zone_rank: cluster
                     .leader_zones
                     .iter()

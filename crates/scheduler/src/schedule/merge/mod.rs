@@ -228,8 +228,7 @@ impl<'a> Pair<'a> {
         let is_settled = |region: &RegionView| {
             region.is_current && !is_joint(region.region) && region.pending.is_empty()
         };
-        self.both().into_iter().all(is_settled)
-            && self.stores().all(|id| view.store(id).executes_steps)
+        self.both().into_iter().all(is_settled) && self.stores().all(|id| view.store(id).is_live)
     }
 
     fn throttled_store(&self, view: &View) -> Option<u64> {
