@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use strata_proto::metapb::Region;
 use strata_proto::pdpb::RegionHeartbeatRequest;
-use strata_proto::stratapb::{MergeRegionRequest, MergeRegionResponse, StalePeer};
+use strata_proto::stratapb::{MergeRegionRequest, MergeRegionResponse};
 use strata_storage::bootstrap::is_fixed_boundary;
 
 use super::{ChangeRefused, LeaderState};
@@ -109,17 +109,5 @@ impl LeaderState {
         let directory = &self.cluster.directory;
         (report.region.as_ref())
             .is_some_and(|region| directory.by_id(region.id).is_none() && directory.is_dead(region))
-    }
-
-    /// Handles a peer's inquiry. Returns the peer as stale if another region has absorbed its region.
-    pub(super) fn merged_peer(&self, inquiry: &RegionHeartbeatRequest) -> Option<StalePeer> {
-        let asked = (inquiry.region.as_ref()).filter(|_| inquiry.leader.is_none())?;
-        let peer = inquiry.down_peers.first()?.peer?;
-        self.cluster.directory.is_dead(asked).then_some(StalePeer {
-            region_id: asked.id,
-            epoch: asked.region_epoch,
-            peer: Some(peer),
-            is_merged: true,
-        })
     }
 }

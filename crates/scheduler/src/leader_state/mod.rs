@@ -171,7 +171,7 @@ impl LeaderState {
         let inquiries = message.regions.iter();
         let mut reply = RegionReportsReply {
             stale_peers: inquiries
-                .filter_map(|report| self.merged_peer(report).or_else(|| self.stale_peer(report)))
+                .filter_map(|report| self.stale_peer(report))
                 .collect(),
             ..RegionReportsReply::default()
         };
@@ -289,13 +289,22 @@ impl LeaderState {
     }
 
     /// Handles a leaderless peer's inquiry about whether it is still a member. Returns the peer as
-    /// stale if the directory has a newer membership that excludes it.
+    /// stale if another region has absorbed its region, or if the directory has a newer membership
+    /// that excludes it.
     fn stale_peer(&self, inquiry: &RegionHeartbeatRequest) -> Option<StalePeer> {
         let asked = inquiry
             .region
             .as_ref()
             .filter(|_| inquiry.leader.is_none())?;
         let peer = inquiry.down_peers.first()?.peer?;
+        if self.cluster.directory.is_dead(asked) {
+            return Some(StalePeer {
+                region_id: asked.id,
+                epoch: asked.region_epoch,
+                peer: Some(peer),
+                is_merged: true,
+            });
+        }
         let known = self.cluster.region(asked.id)?;
         let is_newer = known.region_epoch?.conf_ver > asked.region_epoch?.conf_ver;
         (is_newer && known.peers.iter().all(|member| member.id != peer.id)).then_some(StalePeer {
