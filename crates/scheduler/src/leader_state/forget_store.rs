@@ -101,9 +101,11 @@ impl LeaderState {
             set_state(&mut list, store_id, NodeState::Removed);
             return Ok(self.cluster.stores.propose(list));
         }
-        if !self.begin_removal(store_id) {
+        if !self.writing_stores.insert(store_id) {
             return Err(ForgetRefused::Busy);
         }
+        // The store counts as removed from now on.
+        self.leaving.insert(store_id);
         Ok(Some(Update::Store(Box::new(Store {
             state: StoreState::Tombstone.into(),
             ..store

@@ -364,10 +364,7 @@ impl LeaderState {
                     let id = region.id;
                     let was_written = self.writing_regions.remove(&id);
                     assert!(was_written, "region {id} was not being written");
-                    if let Err(reason) = match is_done {
-                        true => self.take_region(region),
-                        false => Ok(()),
-                    } {
+                    if is_done && let Err(reason) = self.take_region(region) {
                         written.refused = Some((id, reason));
                     }
                 }
@@ -412,8 +409,14 @@ impl LeaderState {
                 "API v1 can only be set to raw or transactional"
             }
             decided if decided == wanted => return Ok(None),
+            Version1Use::Undecided if self.writing_v1 => return Err(ChangeRefused::Busy),
             Version1Use::Undecided => {
-                return self.decide_v1(wanted).map(Some).ok_or(ChangeRefused::Busy);
+                // The first request wins, because its write may have succeeded without a response.
+                if self.proposed_v1 == Version1Use::Undecided {
+                    self.proposed_v1 = wanted;
+                }
+                self.writing_v1 = true;
+                return Ok(Some(Update::V1Mode(self.proposed_v1)));
             }
             Version1Use::Raw => {
                 "API v1 is already raw, which is permanent: use API v2 or another cluster for transactions"
@@ -421,19 +424,6 @@ impl LeaderState {
             Version1Use::Transactional => "API v1 is already transactional, which is permanent",
         };
         Err(ChangeRefused::Invalid(reason.to_owned()))
-    }
-
-    /// Handles a store's request for an API v1 mode. The first request wins.
-    fn decide_v1(&mut self, requested: Version1Use) -> Option<Update> {
-        let undecided = Version1Use::Undecided;
-        if requested == undecided || self.v1 != undecided || self.writing_v1 {
-            return None;
-        }
-        if self.proposed_v1 == undecided {
-            self.proposed_v1 = requested;
-        }
-        self.writing_v1 = true;
-        Some(Update::V1Mode(self.proposed_v1))
     }
 
     /// Derives the cluster-wide decisions from the store records, and merges them with `known`.
@@ -522,16 +512,6 @@ impl LeaderState {
     /// See [`Reports::on_absences`].
     pub fn on_absences(&mut self, now: Duration, absences: &BTreeMap<u64, Absence>) -> bool {
         self.cluster.reports.on_absences(now, absences)
-    }
-
-    /// Starts removing a store, which counts as removed from now on. Returns false if its record is
-    /// already being written.
-    fn begin_removal(&mut self, store_id: u64) -> bool {
-        let begins = self.writing_stores.insert(store_id);
-        if begins {
-            self.leaving.insert(store_id);
-        }
-        begins
     }
 
     /// Returns whether a store has been removed, or its removal is in flight or has an unknown
