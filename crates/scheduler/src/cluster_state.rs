@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use strata_proto::metapb::{NodeState, Region};
+use strata_raftstore::find_peer_on;
 
 use crate::census::{Census, Process};
 use crate::directory::RegionDirectory;
-use crate::level::is_removed_store;
 use crate::links::Links;
 use crate::loads::Loads;
 use crate::records::SYSTEM_REGION_ID;
@@ -81,6 +81,12 @@ impl ClusterState {
         from(first_id).chain(from(0).take_while(move |region| region.id < first_id))
     }
 
+    /// Returns whether region 1, or any range of the directory, has a replica on the store.
+    pub fn has_replica_on(&self, store_id: u64) -> bool {
+        let mut regions = self.system.iter().chain(self.directory.ranges());
+        regions.any(|region| find_peer_on(region, store_id).is_some())
+    }
+
     pub fn is_paused(&self) -> bool {
         self.stores.list().is_some_and(|list| list.paused)
     }
@@ -95,10 +101,7 @@ impl ClusterState {
             });
             is_away || self.reports.store(id).is_some() || self.reports.is_down(now, id)
         };
-        self.stores
-            .by_id()
-            .values()
-            .all(|store| is_removed_store(store) || is_known(store.id))
+        self.stores.members().all(|store| is_known(store.id))
             && self.unreported_region(now).is_none()
     }
 

@@ -118,6 +118,11 @@ impl Stores {
         &self.by_id
     }
 
+    /// Iterates in ID order over the stores that have not been removed.
+    pub(crate) fn members(&self) -> impl Iterator<Item = &Store> + Clone {
+        self.by_id.values().filter(|store| !is_removed_store(store))
+    }
+
     pub(crate) fn list(&self) -> Option<&StoreList> {
         self.list.as_ref()
     }

@@ -180,14 +180,7 @@ impl LeaderState {
             usable(list).filter(|other| *other != id).count(),
             list.replicas,
         );
-        let mut peers = self
-            .cluster
-            .system
-            .iter()
-            .chain(self.cluster.directory.ranges())
-            .flat_map(|region| &region.peers);
-        let is_needed =
-            usable(list).any(|other| other == id) || peers.any(|peer| peer.store_id == id);
+        let is_needed = usable(list).any(|other| other == id) || self.cluster.has_replica_on(id);
         if is_needed && remaining < replicas as usize {
             self.check_joining(now, replicas as usize - remaining, |other| other != id)?;
             refuse!(
@@ -231,11 +224,9 @@ impl LeaderState {
 
     pub(super) fn list_to_change(&self, now: Duration) -> Result<StoreList, ChangeRefused> {
         let is_awaited = |store: &&Store| {
-            !self.cluster.stores.has_list()
-                && !is_removed_store(store)
-                && self.cluster.reports.is_silent(now, store.id)
+            !self.cluster.stores.has_list() && self.cluster.reports.is_silent(now, store.id)
         };
-        if let Some(Store { id, address, .. }) = self.stores().values().find(is_awaited) {
+        if let Some(Store { id, address, .. }) = self.cluster.stores.members().find(is_awaited) {
             refuse!(
                 "the cluster's first store list waits for store {id} at {address}: start it or, if \
                  it is permanently lost, run `strata store forget {id}`"

@@ -121,14 +121,9 @@ impl LeaderState {
     /// leader of region 1 may still promote a learner on the store. This check finds that replica
     /// too, because a learner is always recorded in the directory before it is promoted.
     fn is_drained(&self, now: Duration, store_id: u64) -> bool {
-        let mut regions = self
-            .cluster
-            .system
-            .iter()
-            .chain(self.cluster.directory.ranges());
         !self.schedule.involves(store_id)
             && !self.cluster.census.replicas().contains_key(&store_id)
-            && regions.all(|region| region.peers.iter().all(|peer| peer.store_id != store_id))
+            && !self.cluster.has_replica_on(store_id)
             && self.cluster.is_informed(now)
     }
 }

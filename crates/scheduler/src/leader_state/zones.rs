@@ -5,7 +5,6 @@ use std::time::Duration;
 use strata_proto::stratapb::Topology;
 
 use super::{ChangeRefused, LeaderState};
-use crate::level::is_removed_store;
 use crate::schedule::{Handicaps, topology};
 use crate::stores::{ZONE, label};
 use crate::update::Update;
@@ -19,11 +18,6 @@ impl LeaderState {
     /// Returns [`ChangeRefused`] if the request is invalid or must be retried.
     pub fn set_leader_zones(&mut self, zones: &[String]) -> Result<Option<Update>, ChangeRefused> {
         let refuse = |reason| Err(ChangeRefused::Invalid(reason));
-        let members = || {
-            self.stores()
-                .values()
-                .filter(|store| !is_removed_store(store))
-        };
         if self.proposed_zones.is_some() {
             return Err(ChangeRefused::Busy);
         }
@@ -34,7 +28,8 @@ impl LeaderState {
             return refuse(format!("at most {LEADER_ZONES_MAX} zones can be named"));
         }
         for (index, zone) in zones.iter().enumerate() {
-            if !members().any(|store| label(store, ZONE) == Some(zone)) {
+            let mut members = self.cluster.stores.members();
+            if !members.any(|store| label(store, ZONE) == Some(zone)) {
                 let zone = zone.escape_debug().to_string();
                 return refuse(format!(
                     "no store is in zone \"{zone:.64}\": see the labels in `strata store list`"

@@ -13,7 +13,6 @@ use strata_raftstore::voter_sets;
 
 use super::search::Group;
 use crate::cluster_state::ClusterState;
-use crate::level::is_removed_store;
 use crate::stores::{HOST, ZONE, label};
 
 /// Limits on the lists, which every node receives.
@@ -39,10 +38,8 @@ pub(crate) fn topology(
     scheduler: u64,
     handicaps: &Handicaps,
 ) -> Topology {
-    let running = cluster.stores.by_id().values().filter(|store| {
-        !is_removed_store(store)
-            && !cluster.reports.is_down(now, store.id)
-            && cluster.reports.absent_since(store.id).is_none()
+    let running = cluster.stores.members().filter(|store| {
+        !cluster.reports.is_down(now, store.id) && cluster.reports.absent_since(store.id).is_none()
     });
     let running = Running::from_iter(running.map(|store| (store.id, store)));
     let bad_links = cluster.links.iter().filter(|link| {

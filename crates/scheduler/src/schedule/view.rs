@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use strata_proto::metapb::{NodeState, Peer, PeerRole, Region, Store};
 use strata_proto::stratapb::Mismatch;
+use strata_raftstore::find_peer_on;
 
 use super::Settings;
 use super::operator::Plan;
 use crate::census::assumed_bytes;
 use crate::cluster_state::ClusterState;
-use crate::level::is_removed_store;
 use crate::links::{Links, is_far, is_near};
 use crate::records::SYSTEM_REGION_ID;
 use crate::reports::is_impaired;
@@ -123,11 +123,7 @@ impl<'a> RegionView<'a> {
     }
 
     pub fn peer_on(&self, store_id: u64) -> Option<Peer> {
-        self.region
-            .peers
-            .iter()
-            .find(|peer| peer.store_id == store_id)
-            .copied()
+        find_peer_on(self.region, store_id).copied()
     }
 
     /// Iterates over the stores of the region's voters.
@@ -174,11 +170,7 @@ impl View {
     pub fn new(cluster: &ClusterState, now: Duration, settings: &Settings) -> Self {
         let list = cluster.stores.list();
         let state = |store: &Store| list.map_or(NodeState::Serving, |_| store.node_state());
-        let members = cluster
-            .stores
-            .by_id()
-            .values()
-            .filter(|store| !is_removed_store(store));
+        let members = cluster.stores.members();
         let mut places = BTreeMap::new();
         let view = |store: &Store| {
             let report = cluster.reports.store(store.id);
@@ -217,10 +209,8 @@ impl View {
                     .is_some_and(|report| now >= report.healthy_since + settings.balance_delay),
                 place: PLACEMENT_LABELS.map(|key| {
                     let next = places.len() + 1;
-                    let label = store.labels.iter().find(|label| label.key == key);
-                    label.map_or(0, |label| {
-                        *places.entry(label.value.clone()).or_insert(next)
-                    })
+                    label(store, key)
+                        .map_or(0, |value| *places.entry(value.to_owned()).or_insert(next))
                 }),
                 spare_bytes,
                 reserve_bytes: stats.available.saturating_sub(spare_bytes),
