@@ -42,7 +42,7 @@ impl ClusterState {
         // a store is silent: the store can resume reporting without reporting this region, and the
         // region would then not be recounted.
         let valid = self.reports.recent(Duration::ZERO, region_id);
-        let leader = valid.and_then(|(report, _)| report.leader);
+        let leader = valid.and_then(|report| report.leader);
         let leader = leader.map(|peer| self.process(peer.store_id));
         let report = self.reports.region(region_id);
         let bytes = report.map(|report| report.approximate_size);

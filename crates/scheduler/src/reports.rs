@@ -10,6 +10,7 @@
 //! * The report of region 1 is visible only to scheduling, not to clients.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
 use std::time::Duration;
 
 use strata_proto::metapb::{Peer, PeerRole, Store};
@@ -259,16 +260,11 @@ impl Reports {
         now.saturating_sub(self.led_since) <= self.down_time
     }
 
-    /// Returns a region's report and its arrival time. Returns `None` if the reported leader may no
-    /// longer lead the region. This method also works for region 1.
-    pub(crate) fn recent(
-        &self,
-        now: Duration,
-        region_id: u64,
-    ) -> Option<&(RegionHeartbeatRequest, Duration)> {
-        self.regions
-            .get(&region_id)
-            .filter(|(report, at)| self.is_valid(now, region_id, report, *at))
+    /// Returns a region's report. Returns `None` if the reported leader may no longer lead the
+    /// region. This method also works for region 1.
+    pub(crate) fn recent(&self, now: Duration, region_id: u64) -> Option<&RegionHeartbeatRequest> {
+        let (report, at) = self.regions.get(&region_id)?;
+        self.is_valid(now, region_id, report, *at).then_some(report)
     }
 
     fn is_valid(
@@ -339,15 +335,16 @@ impl Reports {
 
     /// Iterates over the reports of all user regions, in ID order.
     pub fn regions(&self) -> impl Iterator<Item = &RegionHeartbeatRequest> {
-        self.regions
-            .range(SYSTEM_REGION_ID + 1..)
-            .map(|(_, (report, _))| report)
+        self.regions_after(SYSTEM_REGION_ID)
     }
 
     /// Like [`Reports::regions`], but only for the IDs above `region_id`.
     pub fn regions_after(&self, region_id: u64) -> impl Iterator<Item = &RegionHeartbeatRequest> {
-        let later = self.regions.range(region_id.saturating_add(1)..);
-        later.filter_map(move |(id, _)| self.region(*id).filter(|_| *id > region_id))
+        let later = (
+            Bound::Excluded(region_id.max(SYSTEM_REGION_ID)),
+            Bound::Unbounded,
+        );
+        self.regions.range(later).map(|(_, (report, _))| report)
     }
 
     /// Returns the last report that a store sent about itself.

@@ -161,7 +161,7 @@ impl LeaderState {
         integrity: impl Fn(u64) -> Integrity,
     ) -> Result<Vec<u64>, String> {
         let reports = self.reports();
-        let report = reports.recent(now, region.id).map(|(report, _)| report);
+        let report = reports.recent(now, region.id);
         let pending = report.map_or(&[][..], |report| &report.pending_peers);
         let is_odd = |id| (list.mismatches.iter()).any(|known| known.odd_stores.contains(&id));
         let flaw = |peer: &Peer| match integrity(peer.store_id) {

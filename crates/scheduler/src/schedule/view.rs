@@ -89,10 +89,7 @@ pub(super) struct RegionView<'a> {
 
 impl<'a> RegionView<'a> {
     pub fn new(cluster: &'a ClusterState, now: Duration, region: &'a Region) -> Self {
-        let report = cluster
-            .reports
-            .recent(now, region.id)
-            .map(|(report, _)| report);
+        let report = cluster.reports.recent(now, region.id);
         let epoch = report.and_then(|report| report.region.as_ref()?.region_epoch);
         // The size outlasts the leader that reported it, as it does in the census.
         let sized = report.or_else(|| cluster.reports.region(region.id));
