@@ -123,10 +123,10 @@ impl RegionDirectory {
             .ranges
             .range::<[u8], _>((Bound::Unbounded, Bound::Included(key)))
             .next_back()?;
-        ends_after(region, key).then_some(region)
+        is_before(key, &region.end_key).then_some(region)
     }
 
-    /// Returns the region that contains the last key before `end`. `end` must not be empty.
+    /// Returns the region that contains the last key before `end`. Returns `None` if `end` is empty.
     pub(crate) fn find_before(&self, end: &[u8]) -> Option<&Region> {
         let before = (Bound::Unbounded, Bound::Excluded(end));
         let (_, region) = self.ranges.range::<[u8], _>(before).next_back()?;
@@ -149,11 +149,8 @@ impl RegionDirectory {
     /// Returns the left neighbour of the region that contains a key.
     pub fn previous(&self, key: &[u8]) -> Option<&Region> {
         let holder = self.find(key)?;
-        let (_, previous) = self
-            .ranges
-            .range::<[u8], _>((Bound::Unbounded, Bound::Excluded(&holder.start_key[..])))
-            .next_back()?;
-        (previous.end_key == holder.start_key).then_some(previous)
+        self.find_before(&holder.start_key)
+            .filter(|previous| previous.end_key == holder.start_key)
     }
 
     /// Iterates in key order over the regions that overlap `start..end`. An empty `end` is
@@ -163,12 +160,11 @@ impl RegionDirectory {
         start: &'a [u8],
         end: &'a [u8],
     ) -> impl Iterator<Item = &'a Region> + 'a {
-        let from = self.find(start).map_or_else(
-            || Bytes::copy_from_slice(start),
-            |region| region.start_key.clone(),
-        );
+        let from = self
+            .find(start)
+            .map_or(start, |region| &region.start_key[..]);
         self.ranges
-            .range::<Bytes, _>((Bound::Included(from), Bound::Unbounded))
+            .range::<[u8], _>((Bound::Included(from), Bound::Unbounded))
             .take_while(move |(key, _)| is_before(key, end))
             .map(|(_, region)| &**region)
     }
@@ -377,17 +373,12 @@ fn remaining_parts(range: &Region, taken: &Region) -> impl Iterator<Item = Regio
         end_key: taken.start_key.clone(),
         ..range.clone()
     });
-    let has_back = !taken.end_key.is_empty() && ends_after(range, &taken.end_key);
+    let has_back = !taken.end_key.is_empty() && is_before(&taken.end_key, &range.end_key);
     let back = has_back.then(|| Region {
         start_key: taken.end_key.clone(),
         ..range.clone()
     });
     front.into_iter().chain(back)
-}
-
-/// Returns whether the region ends after the key.
-fn ends_after(region: &Region, key: &[u8]) -> bool {
-    is_before(key, &region.end_key)
 }
 
 /// Returns the region's epoch, or an error if the region is malformed.
