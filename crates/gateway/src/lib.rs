@@ -33,6 +33,7 @@ mod tests;
 mod turns;
 mod wait_memory;
 mod watch;
+mod weak_map;
 
 pub use browser::{link as browser_link, search_link as browser_search_link};
 pub use moment::parse_moment;

@@ -46,7 +46,7 @@ pub(super) async fn list(call: &Call<'_>) -> Result<Response> {
 async fn changed(call: &Call<'_>, prefix: &Bytes, wait: Wait) -> Result<Option<Listing>> {
     let (arrived, range) = (Instant::now(), Scan::prefix(prefix));
     let id = (call.clients().await?.scope, prefix.clone(), wait.after);
-    let earlier = call.gateway.listings.digests.of(id);
+    let earlier = call.gateway.listings.digests.get_or(id, Default::default);
     let read_earlier = || async {
         let listing = reread(call, prefix, Some(wait.after)).await;
         listing.ok().map(|listing| listing.summary.digest)
@@ -81,7 +81,7 @@ async fn present(
         Instant::now(),
         (call.clients().await?.scope, prefix.clone()),
     );
-    let shared = call.gateway.listings.latest.of(id);
+    let shared = call.gateway.listings.latest.get_or(id, Default::default);
     let mut latest = shared.lock().await;
     let is_newer = |listing: &Listing| {
         seen.is_none_or(|seen| listing.summary.version.timestamp() > seen.version.timestamp())

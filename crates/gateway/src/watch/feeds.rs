@@ -15,13 +15,14 @@ use super::share::Share;
 use crate::clients::{Clients, Scope};
 use crate::problem::Result;
 use crate::wait_memory::feed_bytes;
+use crate::weak_map::WeakMap;
 
 type FeedKey = (Scope, Bytes, Bytes);
 
 pub(crate) struct Feeds {
     watches: Arc<Watches>,
     feeds: Mutex<HashMap<FeedKey, Weak<Feed>>>,
-    shares: Mutex<HashMap<Scope, Weak<Share>>>,
+    shares: WeakMap<Scope, Share>,
     /// Notified while a snapshot or a catch-up of any share waits for memory.
     shortage: Arc<Notify>,
 }
@@ -31,7 +32,7 @@ impl Feeds {
         Self {
             watches,
             feeds: Mutex::default(),
-            shares: Mutex::default(),
+            shares: WeakMap::default(),
             shortage: Arc::default(),
         }
     }
@@ -55,24 +56,16 @@ impl Feeds {
             client: clients.txn.clone(),
             range: range.clone(),
         };
-        let feed = Arc::new(Feed::start(source, self.share(&clients.scope), memory));
+        let share = self.shares.get_or(clients.scope.clone(), || {
+            Share::new(
+                &self.watches.environment,
+                &self.watches.backlogs,
+                self.shortage.clone(),
+            )
+        });
+        let feed = Arc::new(Feed::start(source, share, memory));
         feeds.retain(|_, feed| feed.strong_count() > 0);
         feeds.insert(key, Arc::downgrade(&feed));
         Ok(feed)
-    }
-
-    fn share(&self, scope: &Scope) -> Arc<Share> {
-        let mut shares = self.shares.lock();
-        if let Some(share) = shares.get(scope).and_then(Weak::upgrade) {
-            return share;
-        }
-        let share = Arc::new(Share::new(
-            &self.watches.environment,
-            &self.watches.backlogs,
-            self.shortage.clone(),
-        ));
-        shares.retain(|_, share| share.strong_count() > 0);
-        shares.insert(scope.clone(), Arc::downgrade(&share));
-        share
     }
 }
