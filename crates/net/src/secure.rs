@@ -183,11 +183,6 @@ impl Secure {
         self.session.lock().tls.send_close_notify();
         self.poll_flush(context)
     }
-
-    /// Waits until the socket is writable.
-    pub(crate) async fn writable(&self) -> io::Result<()> {
-        self.socket.writable().await
-    }
 }
 
 impl Session {

@@ -139,11 +139,7 @@ impl WriteHalf {
     /// The operating system does not support the limit.
     #[cfg(target_os = "linux")]
     pub fn limit_unsent(&self, bytes: u32) -> io::Result<()> {
-        let socket: &TcpStream = match self {
-            WriteHalf::Plain(half) => half.as_ref(),
-            WriteHalf::Secure(secure) => &secure.socket,
-        };
-        socket2::SockRef::from(socket).set_tcp_notsent_lowat(bytes)
+        socket2::SockRef::from(self.tcp()).set_tcp_notsent_lowat(bytes)
     }
 
     /// Tries to send all buffered bytes. Returns false if the socket cannot take all of them.
@@ -162,9 +158,13 @@ impl WriteHalf {
     /// # Errors
     /// The connection failed.
     pub async fn writable(&self) -> io::Result<()> {
+        self.tcp().writable().await
+    }
+
+    fn tcp(&self) -> &TcpStream {
         match self {
-            WriteHalf::Plain(socket) => socket.writable().await,
-            WriteHalf::Secure(socket) => socket.writable().await,
+            WriteHalf::Plain(half) => half.as_ref(),
+            WriteHalf::Secure(secure) => &secure.socket,
         }
     }
 }
