@@ -92,10 +92,10 @@ pub(crate) trait SpaceExt {
     fn keyspace_id(self, key: &[u8]) -> Option<u32>;
 
     /// Returns whether a pair is marked as an application's lock.
-    fn is_lock(self, pair: &StoredPair) -> bool;
+    fn is_lock(&self, pair: &StoredPair) -> bool;
 
     /// Returns whether a pair that was read at `timestamp` counts as a lock because of its value.
-    fn is_unmarked_lock(self, pair: &StoredPair, timestamp: u64) -> bool;
+    fn is_unmarked_lock(&self, pair: &StoredPair, timestamp: u64) -> bool;
 
     /// Encodes a key in the format of region boundaries, so that it can be compared with them.
     fn compared(self, key: &Bytes) -> Bytes;
@@ -135,11 +135,11 @@ impl SpaceExt for Space {
             .filter(|id| (1..=KEYSPACE_ID_MAX).contains(id))
     }
 
-    fn is_lock(self, pair: &StoredPair) -> bool {
+    fn is_lock(&self, pair: &StoredPair) -> bool {
         pair.expires_at_ms == LOCK_EXPIRY_MS && matches!(self.api(), Api::Txn(_))
     }
 
-    fn is_unmarked_lock(self, pair: &StoredPair, timestamp: u64) -> bool {
+    fn is_unmarked_lock(&self, pair: &StoredPair, timestamp: u64) -> bool {
         pair.expires_at_ms == 0
             && matches!(self.api(), Api::Txn(_))
             && is_unmarked_lock(&pair.value, Timestamp::from_version(timestamp))
