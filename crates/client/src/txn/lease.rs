@@ -391,20 +391,24 @@ impl TxnClient {
     /// Extends the caller's lease, or without a `ttl` deletes it. Returns its token.
     pub(super) async fn change_lease(&self, change: Change<'_>) -> Result<u64, LockError> {
         change.validate()?;
-        // An optimistic transaction needs one log entry instead of two. But each fenced write of the holder
-        // briefly locks this key, so it could conflict until the lease has expired. It therefore gets one
-        // attempt, in which it waits for nobody. Pessimistic transactions then wait for their turn.
-        let impatient = self.clone().with_lock_timeout(Duration::ZERO);
-        match try_change(impatient.begin().await?, change).await {
-            Err(error) if error.is_conflict() => {}
-            result => return result?,
-        }
-        // A caller that has lost a race for the lock must not get in the way of the winner.
-        let now = self.timestamp().await?;
-        if let Ok(stored) = Lease::read(&impatient.snapshot(now), change.key).await {
-            change.claim.lease(stored?, now)?;
-        }
-        self.retry_conflicts(Locking::Always, |txn| try_change(txn, change))
+        let is_holder = match change.claim {
+            Claim::Token(_) => true,
+            Claim::Owner(_) => {
+                let now = self.timestamp().await?;
+                let stored = Lease::read(&self.snapshot(now), change.key).await??;
+                change.claim.lease(stored, now)?.is_live(now)
+            }
+        };
+        // Each fenced write of the holder briefly locks this key, to check its token. If the holder writes
+        // constantly, an optimistic renewal could conflict every time, until the lease has expired. It
+        // therefore uses pessimistic transactions, which wait for their turn. Before a release, those
+        // writes have usually ended, and an optimistic transaction saves a log entry.
+        let locking = match (is_holder, change.ttl) {
+            (false, _) => Locking::Never,
+            (true, None) => Locking::AfterConflict,
+            (true, Some(_)) => Locking::Always,
+        };
+        self.retry_conflicts(locking, |txn| try_change(txn, change))
             .await?
     }
 }

@@ -7,6 +7,7 @@ use common::merge_steps::Checked;
 use common::merge_traps as traps;
 use common::peers::{change_peers, replace_for, settle};
 use common::{SECOND, leader_at, move_leader, ms, random_keys, short_logs, started, started_with};
+use strata_client::txn::{Time, Write};
 use strata_control::Call;
 use strata_planted_faults::{Fault, plant};
 use strata_proto::raft_serverpb::PeerState;
@@ -518,17 +519,37 @@ const CONDITION_FAULTS: &[(Fault, Trap)] = &[
     (Fault::CommitAfterExpiry, |seed| {
         lacks(Plan::draw_with_expiry(seed), "revived key")
     }),
-    (Fault::ExpiryForgottenAtElection, |seed| {
-        // A later write makes the leader look for expired keys, so an election must be the last event.
-        let mut plan = Plan::draw_with_expiry(seed);
-        plan.strikes.push(strata_sim::Strike {
-            at_ms: plan.length_ms - 1,
-            kind: strata_sim::FaultKind::PowerCutEverywhere,
-            salt: seed,
-        });
-        lacks(plan, "no deletion")
-    }),
+    (
+        Fault::ExpiryForgottenAtElection,
+        key_expires_after_an_election,
+    ),
 ];
+
+/// In a random run, any later write makes the new leader look for expired keys, which hides this fault.
+fn key_expires_after_an_election(seed: u64) -> Result<(), String> {
+    let mut cluster = feed::calm(seed, 0, |txn, feed| {
+        (txn.life_time_ms, feed.interval_ms) = (3_600_000, 1_000)
+    });
+    let (client, key) = (cluster.feed_client().0, feed::OWN.as_bytes());
+    let (writer, put) = (
+        client.clone(),
+        [Write::Put(key.into(), "1".into(), Some(5 * SECOND))],
+    );
+    cluster.run_client(async move { writer.write(&[], &put).await.unwrap() });
+    let region_id = cluster
+        .region_of(&strata_keys::memcomparable::encode(key))
+        .id;
+    cluster.crash_store(
+        cluster.leader_of(region_id).unwrap(),
+        strata_sim::Crash::Kill,
+    );
+    cluster.run_for(15 * SECOND);
+    let list = async move { client.versions(key, Time::Ago(ms(0)), 1).await.unwrap() };
+    match cluster.run_client(list).items[0].expired {
+        0 => Err("no deletion".into()),
+        _ => Ok(()),
+    }
+}
 
 /// Runs a plan, and fails if it shows this anomaly.
 fn lacks(plan: Plan, anomaly: &str) -> Result<(), String> {

@@ -52,6 +52,9 @@ pub enum Gate {
     Erasure,
 }
 
+/// The term of a new region's first leader.
+const FIRST_TERM: u64 = strata_storage::bootstrap::BOOTSTRAP_TERM + 1;
+
 /// The leader replica of a region.
 pub struct Replica {
     pub region: Region,
@@ -128,7 +131,11 @@ impl State {
             ..left.region.clone()
         };
         left.region.end_key = boundary;
-        let right = Replica { region, ..*left };
+        let right = Replica {
+            region,
+            term: FIRST_TERM,
+            ..*left
+        };
         self.regions.insert(place + 1, right);
     }
 
@@ -202,7 +209,7 @@ impl World {
             regions: vec![Replica {
                 region,
                 store_id: 1,
-                term: strata_storage::bootstrap::BOOTSTRAP_TERM + 1,
+                term: FIRST_TERM,
             }],
             v1_use: Version1Use::Transactional,
             ..State::default()

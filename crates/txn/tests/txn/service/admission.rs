@@ -186,7 +186,7 @@ fn exceeded_quota_refuses_only_new_puts_to_its_keys() {
                     prewrite 20 a2=1 --async => ok min_commit=21
                     prewrite 30 a3=1 => ok";
     cluster.script(repeated);
-    cluster.script("write 32 33 hold:until9000:a5=1");
+    cluster.script("write 32 33 hold:until9000:a5=1 a900=1");
     let scope = Some(UsageScope {
         keyspace_id: None,
         prefix: "a".into(),
@@ -210,11 +210,11 @@ fn exceeded_quota_refuses_only_new_puts_to_its_keys() {
          get 50 a1 => 1
          lock 60 a2
          write 70 71 b=2 del:a1
-         scan 80 => a2=1, a5=1, b=2
+         scan 80 => a2=1, a5=1, a900=1, b=2
          write 81 82 renew:until9000:a5=2 wait:until9000:a600=1
          prewrite 83 hold:until9000:a7=1 => quota exceeded: prefix...
-         prewrite 84 renew:until9000:a2=1 => quota exceeded: prefix...
-         prewrite 85 wait:until9000:a2=1 => quota exceeded: prefix...
+         prewrite 84 renew:until9000:a900=1 => quota exceeded: prefix...
+         prewrite 85 wait:until9000:a900=1 => quota exceeded: prefix...
          prewrite 86 wait:until9000:a601=v*1025 => ...at most 1024 bytes
          prewrite 87 wait:until121000:a601=1 => ...a near expiry time...",
     );

@@ -25,7 +25,7 @@ fn lock_is_visible_until_it_is_deleted() {
 
 #[test]
 fn dead_holders_lock_ends_on_time_and_conflicts_with_whoever_has_seen_it() {
-    for ttl in [5000, 600_000] {
+    for ttl in [4900, 599_900] {
         let cluster = start();
         cluster.script(&format!("write 10 20 hold:until{ttl}:a=1"));
         assert_ends(&cluster, ttl - 1, ttl + 300);
