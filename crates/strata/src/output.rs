@@ -63,6 +63,9 @@ impl Lines {
             self.flush()?;
         }
         self.0.extend([line, "\n"]);
+        if self.0.len() >= Self::BYTES_MAX {
+            self.flush()?;
+        }
         Ok(())
     }
 
