@@ -18,7 +18,7 @@ def test_prefix_grant_covers_the_queue_and_hides_other_locks(api: Client) -> Non
         equal(response().outcome, 200)
 
 
-def test_waiter_outlasts_a_quota_that_refuses_its_place(api: Client) -> None:
+def test_waits_and_expiry_continue_under_an_exceeded_quota(api: Client) -> None:
     keyspace = api.prefix.strip("/")
     api.strata(f"keyspace create {keyspace}")
     api.strata(f"user grant alice --keyspace {keyspace}")

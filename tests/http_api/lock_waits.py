@@ -24,7 +24,7 @@ def test_waiter_that_has_sent_further_bytes_leaves_with_its_connection(api: Clie
 
 
 def owners(api: Client) -> list[str]:
-    places = api.scan("txn", f"prefix={api.prefix}%00").values()
+    places = api.scan("txn", f"prefix={api.prefix}%00waiter/").values()
     return [json.loads(place)["owner"] for place in places]
 
 

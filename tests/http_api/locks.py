@@ -146,8 +146,9 @@ def test_waiters_on_several_nodes_get_the_lock_in_order_unless_they_have_left(ap
             nodes = [api, api.next_node(), api.next_node().next_node()]
             responses = [stack.enter_context(waiting(node, key, node.urls[0])) for node in nodes]
             equal(holders(api, key), {key: None})
+            equal([*api.scan("txn", f"prefix={key}")], [key])
         eventually(lambda: queued(api, key) == len(nodes))
-        places = map(json.loads, api.scan("txn", f"prefix={key}%00").values())
+        places = map(json.loads, api.scan("txn", f"prefix={key}%00waiter/").values())
         by_ticket = sorted(places, key=lambda place: int(place["token"]))
         equal([place["owner"] for place in by_ticket], [node.urls[0] for node in nodes])
         # On a stalled machine, a waiter can miss its turn. The simulator checks the exact order.

@@ -124,7 +124,8 @@ def test_quota_stops_only_the_puts_of_its_keyspace(api: Client) -> None:
     alice.wait_for("quota", "POST", "txn", {"put": [put("k", 1)]})
     alice.wait_for("quota", "POST", "kv", {"key": "new", "old": None, "new": "v"})
     alice.wait_for("quota", "POST", "kv", {"key": "count", "add": 1})
-    alice.wait_for("quota", "POST", "lock/l", lock | held)
+    alice.wait_for("quota", "POST", "lock/new", lock)
+    equal(alice.wait_for(200, "POST", "lock/l", lock | held).body, held)
     equal(alice.get("txn/kept"), b"v")
     for target in ("txn/k", "kv/k", f"lock/l?token={held['token']}"):
         alice.expect(204, "DELETE", target)
