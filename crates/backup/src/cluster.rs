@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use strata_client::txn::{Item, Pages};
 use strata_client::{RawClient, Scan, Timestamp, TxnClient, TxnError};
 use strata_proto::LOCK_EXPIRY_MS;
 use strata_proto::keyspacepb::KeyspaceMeta;
@@ -75,49 +76,30 @@ impl Cluster {
     /// are read at `timestamp`.
     pub(crate) async fn read(
         &self,
-        keys: (Space, Scope<'_>),
+        (space, scope): (Space, Scope<'_>),
         timestamp: Timestamp,
         visit: impl AsyncFnMut(Page) -> Result<bool>,
     ) -> Result<()> {
-        self.read_from(keys, Bytes::new(), timestamp, visit).await
+        match space.range(scope) {
+            Some(range) => self.read_range(space, range, timestamp, visit).await,
+            None => Ok(()),
+        }
     }
 
-    /// Like [`Self::read`], but skips the keys before `first`.
-    pub(crate) async fn read_from(
+    /// Like [`Self::read`], for the keys from `start` to `end`.
+    pub(crate) async fn read_range(
         &self,
-        (space, scope): (Space, Scope<'_>),
-        first: Bytes,
+        space: Space,
+        (start, end): (Bytes, Bytes),
         timestamp: Timestamp,
         mut visit: impl AsyncFnMut(Page) -> Result<bool>,
     ) -> Result<()> {
-        let Some((start, end)) = space.range(scope) else {
-            return Ok(());
-        };
-        let start = start.max(first);
         match space.api() {
             Api::Txn(api) => {
                 let snapshot = self.txn.clone().with_api_version(api).snapshot(timestamp);
-                let mut pages = snapshot.pages(Scan {
-                    start,
-                    end,
-                    ..Scan::default()
-                })?;
-                while let Some(items) = pages.next_items().await? {
-                    let pairs = items.into_iter().map(|item| StoredPair {
-                        key: item.key,
-                        value: item.value,
-                        expires_at_ms: if item.is_lock {
-                            LOCK_EXPIRY_MS
-                        } else {
-                            item.expires_at_ms
-                        },
-                    });
-                    if !visit(Page {
-                        pairs: pairs.collect(),
-                        clock_ms: 0,
-                    })
-                    .await?
-                    {
+                let mut pages = snapshot.pages(Scan::range(start, end))?;
+                while let Some(pairs) = next_pairs(&mut pages).await? {
+                    if !visit(Page { pairs, clock_ms: 0 }).await? {
                         break;
                     }
                 }
@@ -179,6 +161,21 @@ impl Cluster {
             result => result.map(|()| found),
         }
     }
+}
+
+/// Reads the next page of transactional keys, in the form that an archive stores.
+pub(crate) async fn next_pairs(pages: &mut Pages<'_>) -> Result<Option<Vec<StoredPair>>> {
+    let pair = |item: Item| StoredPair {
+        key: item.key,
+        value: item.value,
+        expires_at_ms: if item.is_lock {
+            LOCK_EXPIRY_MS
+        } else {
+            item.expires_at_ms
+        },
+    };
+    let items = pages.next_items().await?;
+    Ok(items.map(|items| items.into_iter().map(pair).collect()))
 }
 
 /// Maps each keyspace ID seen so far to whether the archive includes its data.

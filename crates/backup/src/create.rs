@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use strata_client::{RawClient, Timestamp};
-use strata_proto::stratapb::{AccessPolicy, ArchiveHeader, StoredPair, Version1Use};
+use strata_proto::stratapb::{AccessPolicy, ArchiveHeader, FeedRange, StoredPair, Version1Use};
 use strata_scheduler::overlap;
 use tokio::sync::mpsc;
 
@@ -50,6 +50,102 @@ pub struct CreateOptions {
 /// A message to the writer thread: a page of pairs, or `None` once everything has been read.
 type Queued = Option<(Space, Vec<StoredPair>)>;
 
+/// What a backup covers.
+pub(crate) struct Plan<'a> {
+    options: &'a CreateOptions,
+    scope: Scope<'a>,
+    policy: AccessPolicy,
+    /// The transactional keys of the scope, without those in `erased`.
+    pub(crate) ranges: TxnRanges,
+    erased: Vec<FeedRange>,
+}
+
+impl<'a> Plan<'a> {
+    /// Checks that the keys can be read, and protects their snapshot with a hold named `service`.
+    pub(crate) async fn begin(
+        cluster: &Cluster,
+        options: &'a CreateOptions,
+        service: String,
+    ) -> Result<(Self, ErasureWatch, Hold)> {
+        let policy = cluster.policy().await?;
+        let find = |name: &String| policy::find_live(&policy, name);
+        let selection = &options.selection;
+        let keyspace = selection.keyspace.as_ref().map(find).transpose()?;
+        let scope = Scope {
+            keyspace_id: keyspace.as_ref().map(|keyspace| keyspace.id),
+            prefix: &selection.prefix,
+            is_single_key: selection.is_single_key,
+            is_only_api_v1: selection.is_only_api_v1,
+            without_raw: options.at.is_some(),
+        };
+        for restore in incomplete_restores(cluster).await? {
+            if !overlap(&restore.ranges, &scope.ranges())
+                || options.at == Some(Time::At(restore.timestamp))
+            {
+                continue;
+            }
+            options.progress.warn(match options.at {
+            // An incomplete restore normally blocks a backup. But a backup of an earlier time is
+            // how a user undoes an interrupted overwrite, and garbage collection will make that
+            // time unreadable. Such a backup therefore gets only a warning.
+            Some(_) => "a restore is incomplete: the archive holds whatever it had written by the requested time",
+            // A restore with `--as` writes only its own new keyspace. If somebody forgets to finish
+            // it, that must not block the backups of all other keyspaces.
+            None if is_copy(&restore) && keyspace.is_none() => "a restore with --as is incomplete, so the archive may hold only part of that copy: finish it, or delete its keyspace",
+            None => return Err(blocked_by(&restore)),
+        });
+        }
+        let mut erased = Vec::new();
+        let mut ranges = TxnRanges::of(scope);
+        let (erasures, hold) = if let Some(time) = options.at {
+            let timestamp = time.resolve(cluster.txn.timestamp().await?);
+            if options.allow_erased {
+                erased = past::skip_erased(
+                    cluster,
+                    &mut ranges,
+                    timestamp.version(),
+                    &*options.progress,
+                )
+                .await?;
+            }
+            let erasures = past::begin(cluster, &ranges, keyspace.as_ref(), timestamp).await?;
+            let hold = Hold::acquire_at(cluster, service, timestamp).await;
+            (
+                erasures,
+                past::explain(cluster, &ranges, timestamp, hold).await?,
+            )
+        } else {
+            let erasures =
+                ErasureWatch::begin(cluster, ranges.clone(), policy::deleted_ids(&policy)).await?;
+            (erasures, Hold::acquire(cluster, service).await?)
+        };
+        let plan = Plan {
+            options,
+            scope,
+            policy,
+            ranges,
+            erased,
+        };
+        Ok((plan, erasures, hold))
+    }
+
+    /// Describes the snapshot at the hold's `timestamp`.
+    pub(crate) async fn header(
+        &mut self,
+        cluster: &Cluster,
+        timestamp: Timestamp,
+    ) -> Result<ArchiveHeader> {
+        let mut header = header(cluster, self.options.archive_id, self.scope, timestamp).await?;
+        if self.options.at.is_some() && self.scope.is_whole() {
+            past::omit_later_keyspaces(cluster, &mut self.policy, timestamp).await?;
+        }
+        header.missing = ranges::merged(self.erased.iter().map(ranges::boundaries).collect());
+        header.erased.clone_from(&self.erased);
+        policy::record(&mut header, &self.policy);
+        Ok(header)
+    }
+}
+
 /// Writes an archive of a cluster.
 ///
 /// # Errors
@@ -60,81 +156,22 @@ pub async fn create(
     output: impl Write + Send + 'static,
 ) -> Result<Summary> {
     let cluster = Cluster::new(client);
-
-    let mut policy = cluster.policy().await?;
-    let find = |name: &String| policy::find_live(&policy, name);
-    let selection = &options.selection;
-    let keyspace = selection.keyspace.as_ref().map(find).transpose()?;
-    let scope = Scope {
-        keyspace_id: keyspace.as_ref().map(|keyspace| keyspace.id),
-        prefix: &selection.prefix,
-        is_single_key: selection.is_single_key,
-        is_only_api_v1: selection.is_only_api_v1,
-        without_raw: options.at.is_some(),
-    };
-    for restore in incomplete_restores(&cluster).await? {
-        if !overlap(&restore.ranges, &scope.ranges())
-            || options.at == Some(Time::At(restore.timestamp))
-        {
-            continue;
-        }
-        options.progress.warn(match options.at {
-            // An incomplete restore normally blocks a backup. But a backup of an earlier time is
-            // how a user undoes an interrupted overwrite, and garbage collection will make that
-            // time unreadable. Such a backup therefore gets only a warning.
-            Some(_) => "a restore is incomplete: the archive holds whatever it had written by the requested time",
-            // A restore with `--as` writes only its own new keyspace. If somebody forgets to finish
-            // it, that must not block the backups of all other keyspaces.
-            None if is_copy(&restore) && keyspace.is_none() => "a restore with --as is incomplete, so the archive may hold only part of that copy: finish it, or delete its keyspace",
-            None => return Err(blocked_by(&restore)),
-        });
-    }
-    let mut erased = Vec::new();
-    let (mut ranges, service) = (
-        TxnRanges::of(scope),
-        format!("backup-{:016x}", options.archive_id),
-    );
-    let (erasures, hold) = if let Some(time) = options.at {
-        let timestamp = time.resolve(cluster.txn.timestamp().await?);
-        if options.allow_erased {
-            erased = past::skip_erased(
-                &cluster,
-                &mut ranges,
-                timestamp.version(),
-                &*options.progress,
-            )
-            .await?;
-        }
-        let erasures = past::begin(&cluster, &ranges, keyspace.as_ref(), timestamp).await?;
-        let hold = Hold::acquire_at(&cluster, service, timestamp).await;
-        (
-            erasures,
-            past::explain(&cluster, &ranges, timestamp, hold).await?,
-        )
-    } else {
-        let erasures =
-            ErasureWatch::begin(&cluster, ranges.clone(), policy::deleted_ids(&policy)).await?;
-        (erasures, Hold::acquire(&cluster, service).await?)
-    };
+    let service = format!("backup-{:016x}", options.archive_id);
+    let (mut plan, erasures, hold) = Plan::begin(&cluster, &options, service).await?;
+    let scope = plan.scope;
     options.progress.begin(Stage::Reading, None);
     let (queue, pages) = mpsc::channel(QUEUED_PAGES_MAX);
     let mut copy = Copy {
         cluster: cluster.clone(),
         scope,
-        included: Included::new(&policy.keyspaces),
+        included: Included::new(&plan.policy.keyspaces),
         timestamp: hold.timestamp,
         erasures: Some(erasures),
         pace: Pace::new(options.progress.clone(), options.rate_limit),
         queue,
     };
     let snapshot = hold.during(async {
-        let mut header = header(&cluster, options.archive_id, scope, hold.timestamp).await?;
-        if options.at.is_some() && scope.is_whole() {
-            past::omit_later_keyspaces(&cluster, &mut policy, hold.timestamp).await?;
-        }
-        header.missing = ranges::merged(erased.iter().map(ranges::boundaries).collect());
-        header.erased = erased;
-        policy::record(&mut header, &policy);
+        let header = plan.header(&cluster, hold.timestamp).await?;
         let spaces: &[Space] = match header.api_v1() {
             Version1Use::Transactional => &[Space::TxnV1, Space::TxnV2],
             _ => &[Space::TxnV2],
@@ -165,17 +202,17 @@ pub async fn create(
     });
     let writer = match snapshot.await {
         result if options.at.is_some() => {
-            past::explain(&cluster, &ranges, hold.timestamp, result).await?
+            past::explain(&cluster, &plan.ranges, hold.timestamp, result).await?
         }
         Err(Error::Erased) => {
-            check_not_deleted(&cluster, &policy, scope).await?;
+            check_not_deleted(&cluster, &plan.policy, scope).await?;
             return Err(Error::Erased);
         }
         result => result?,
     };
     copy.space(Space::RawV1).await?;
     copy.space(Space::RawV2).await?;
-    check_not_deleted(&cluster, &policy, scope).await?;
+    check_not_deleted(&cluster, &plan.policy, scope).await?;
     // The send fails only if the writer thread has exited. In that case, awaiting the thread below
     // returns the reason.
     let _ = copy.queue.send(None).await;

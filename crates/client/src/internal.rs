@@ -10,6 +10,7 @@ pub use crate::connection::OwnNode;
 pub use crate::environment::{Environment, HTTP_CLIENT};
 pub use crate::scheduler::connect::{acting_for, connect_inside};
 pub use crate::txn::client::with_backend;
+pub use crate::txn::commits::ranges::changed_ranges;
 pub use crate::txn::lease::{expired_lock, is_unmarked_lock};
 pub use crate::txn::lease_list::{LockList, list_locks};
 pub use crate::txn::lease_queue::LockWaiter;

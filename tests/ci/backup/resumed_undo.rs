@@ -32,7 +32,6 @@ async fn half_undone() -> (Cluster, TxnClient) {
         selection: Selection::default(),
         to: Moment::Time(Time::Ago(Duration::ZERO)),
         allow_erased: false,
-        scratch: std::env::temp_dir(),
         progress: Arc::new(()),
     };
     let (raw, mut holder) = (cluster.client().await, String::new());

@@ -194,7 +194,6 @@ async fn interrupted_undo_holds_its_time_and_no_age_resumes_it_after_a_write() {
         selection: Selection::default(),
         to: Moment::Time(Time::Ago(Duration::ZERO)),
         allow_erased: false,
-        scratch: std::env::temp_dir(),
         progress: Arc::new(()),
     };
     // A lock that appears after the checks stops the undo halfway.

@@ -1,12 +1,14 @@
 //! Finds the differences between an archive and a cluster, by merging their keys in order, and
 //! writes them in batches. It holds one page, one batch and a few blocks at a time.
+//!
+//! In an undo, an earlier snapshot of the cluster stands for the archive. Only a key with a later commit
+//! can differ from it, so only the ranges of such keys are merged.
 
 use std::collections::VecDeque;
-use std::fs::File;
-use std::io::{self, Seek};
 
 use bytes::Bytes;
-use strata_client::Timestamp;
+use strata_client::internal::changed_ranges;
+use strata_client::{Scan, Timestamp};
 use strata_proto::keyspacepb::{KeyspaceMeta, KeyspaceState};
 use strata_proto::kvrpcpb::KeyRange;
 use strata_proto::stratapb::{ArchiveHeader, StoredPair, Version1Use};
@@ -14,9 +16,9 @@ use strata_proto::stratapb::{ArchiveHeader, StoredPair, Version1Use};
 use super::later::count_written;
 use super::locks::LockNames;
 use super::marker::Marker;
-use super::source::join;
-use crate::archive::{ArchiveError, Reader, bytes_of};
-use crate::cluster::{Cluster, Included, Page, is_expired};
+use super::origin::{Origin, Pairs, Past, take_up_to};
+use crate::archive::{ArchiveError, bytes_of};
+use crate::cluster::{Cluster, Included, Page, is_expired, next_pairs};
 use crate::pace::Pace;
 use crate::repository::Uncertain;
 use crate::space::{Api, Scope, SpaceExt};
@@ -35,7 +37,7 @@ pub struct Differences {
     pub changed: u64,
     /// Number of keys that only the cluster has.
     pub deleted: u64,
-    /// Number of keys that are equal.
+    /// Number of keys that were compared, and are equal.
     pub unchanged: u64,
     /// Number of keys that differ, but stay because they are in a missing range of the archive.
     pub skipped: u64,
@@ -71,71 +73,31 @@ pub(super) type Observer<'a> = &'a dyn Fn(Space, &StoredPair, Option<Change>);
 /// What a pass does with a difference, apart from counting it.
 #[derive(Clone, Copy)]
 pub(super) enum Mode<'a> {
-    Count(Observer<'a>),
+    /// With `sees_all`, the observer also receives the keys that an undo need not compare.
+    Count {
+        observer: Observer<'a>,
+        sees_all: bool,
+    },
     Write(&'a Marker),
     /// Like `Count`, but accepts that a written key has expired by a region's clock.
     Confirm,
 }
 
-/// Reads an archive from its beginning. Readers of one file share its position.
-pub(super) async fn rewound(file: &File) -> Result<Reader<File>> {
-    let mut file = file.try_clone().map_err(ArchiveError::Read)?;
-    file.rewind().map_err(ArchiveError::Read)?;
-    join(tokio::task::spawn_blocking(|| Reader::new(file))).await
-}
-
-/// The pairs of an archive that lie in a scope.
-struct Pairs<'a> {
-    /// `None` once the trailer is verified.
-    reader: Option<Reader<File>>,
-    scope: Scope<'a>,
-    space: Space,
-    block: VecDeque<StoredPair>,
-}
-
-impl Pairs<'_> {
-    /// Takes the next pair of `space`, unless it comes after the key `last`.
-    async fn next(&mut self, space: Space, last: Option<&Bytes>) -> Result<Option<StoredPair>> {
-        while self.block.is_empty()
-            && let Some(mut reader) = self.reader.take()
-        {
-            let read = move || Ok(reader.next_block()?.map(|block| (reader, block)));
-            if let Some((reader, mut block)) = join(tokio::task::spawn_blocking(read)).await? {
-                block.clip(self.scope);
-                (self.reader, self.space, self.block) =
-                    (Some(reader), block.space, block.pairs.into());
-            }
-        }
-        let is_due = |pair: &StoredPair| last.is_none_or(|last| pair.key <= last);
-        if self.space == space && self.block.front().is_some_and(is_due) {
-            return Ok(self.block.pop_front());
-        }
-        Ok(None)
-    }
-}
-
-/// Compares `part` of the archive in `file` with the cluster, whose transactional keys are read at
+/// Compares `part` of the origin with the cluster, whose transactional keys are read at
 /// `timestamp`. Fails at a difference in a disabled keyspace. A resumed undo passes the time at which
 /// its first run began as `since`.
 pub(super) async fn pass(
     cluster: &Cluster,
-    (file, part, uncertain): (&File, &ArchiveHeader, &[Uncertain]),
+    (origin, part, uncertain): (&mut Origin<'_>, &ArchiveHeader, &[Uncertain]),
     (since, timestamp): (Option<u64>, Timestamp),
     mode: Mode<'_>,
     pace: &mut Pace,
     mut locks: Option<&mut LockNames<'_>>,
 ) -> Result<[Differences; 4]> {
-    let (reader, scope) = (rewound(file).await?, Scope::of(part));
-    if reader.header().id != part.id {
-        return Err(ArchiveError::Read(io::Error::other("the file has changed")).into());
-    }
-    let mut archive = Pairs {
-        reader: Some(reader),
-        scope,
-        space: Space::TxnV1,
-        block: VecDeque::new(),
+    let (mut archive, mut past) = match origin {
+        Origin::Archive(file) => (Some(Pairs::open(file, part).await?), None),
+        Origin::Past(past) => (None, Some(&mut **past)),
     };
-    let mut included = Included::new(part.keyspaces.iter().chain(&part.deleted_keyspaces));
     let mut disabled = cluster.policy().await?.keyspaces;
     disabled.retain(|keyspace| keyspace.state() == KeyspaceState::Disabled);
     let is_v1_raw = cluster.api_v1().await? == Version1Use::Raw;
@@ -155,6 +117,8 @@ pub(super) async fn pass(
             cluster,
             space,
             mode,
+            included: included(part),
+            past: past.as_deref_mut(),
             missing: &missing,
             disabled: &disabled,
             now: timestamp,
@@ -167,40 +131,26 @@ pub(super) async fn pass(
             batch: Vec::new(),
             batch_bytes: 0,
         };
-        let mut last = None;
-        let visit = async |mut page: Page| {
-            let bytes = page.pairs.iter().map(bytes_of).sum();
-            merge.clock_ms = merge.clock_ms.max(page.clock_ms);
-            included.filter(cluster, space, &mut page.pairs).await?;
-            for found in &page.pairs {
-                // A key out of order would find no partner, and be deleted.
-                if last.replace(found.key.clone()) >= last {
-                    return Err(ArchiveError::Unordered(space).into());
-                }
-                let mut wanted = archive.next(space, Some(&found.key)).await?;
-                while let Some(absent) = wanted.take_if(|wanted| wanted.key < found.key) {
-                    merge.compare(Some(&absent), None).await?;
-                    wanted = archive.next(space, Some(&found.key)).await?;
-                }
-                merge.compare(wanted.as_ref(), Some(found)).await?;
+        let range = (space.range(Scope::of(part))).filter(|_| space != Space::TxnV1 || !is_v1_raw);
+        match (&mut archive, range) {
+            (Some(archive), range) => {
+                merge
+                    .run(range, async |last| archive.next(space, last).await)
+                    .await?
             }
-            merge.pace.pass(bytes).await;
-            Ok(true)
-        };
-        if space != Space::TxnV1 || !is_v1_raw {
-            cluster.read((space, scope), timestamp, visit).await?;
-        }
-        while let Some(absent) = archive.next(space, None).await? {
-            merge.compare(Some(&absent), None).await?;
+            (None, Some(range)) => merge.run_on_past(range, included(part)).await?,
+            (None, None) => {}
         }
         merge.flush().await?;
     }
-    let (has_ended, left) = (archive.reader.is_none(), archive.block.len());
-    assert!(
-        has_ended && left == 0,
-        "a pass left {left} pairs uncompared (trailer reached: {has_ended})"
-    );
+    if let Some(archive) = archive {
+        archive.assert_ended();
+    }
     Ok(differences)
+}
+
+fn included(part: &ArchiveHeader) -> Included {
+    Included::new(part.keyspaces.iter().chain(&part.deleted_keyspaces))
 }
 
 /// The state of a pass within one key space.
@@ -208,6 +158,8 @@ struct Merge<'a, 'b> {
     cluster: &'a Cluster,
     space: Space,
     mode: Mode<'a>,
+    included: Included,
+    past: Option<&'a mut Past>,
     missing: &'a [KeyRange],
     disabled: &'a [KeyspaceMeta],
     /// A pair that has expired by this time counts as absent, on both sides.
@@ -229,6 +181,83 @@ struct Merge<'a, 'b> {
 }
 
 impl Merge<'_, '_> {
+    /// Merges the cluster's pairs in `range` with the wanted ones. `next` takes the next of those, unless
+    /// it comes after the given key.
+    async fn run(
+        &mut self,
+        range: Option<(Bytes, Bytes)>,
+        mut next: impl AsyncFnMut(Option<&Bytes>) -> Result<Option<StoredPair>>,
+    ) -> Result<()> {
+        let (cluster, space, now, mut last) = (self.cluster, self.space, self.now, None);
+        let visit = async |mut page: Page| {
+            let bytes = page.pairs.iter().map(bytes_of).sum();
+            self.clock_ms = self.clock_ms.max(page.clock_ms);
+            self.included
+                .filter(cluster, space, &mut page.pairs)
+                .await?;
+            for found in &page.pairs {
+                // A key out of order would find no partner, and be deleted.
+                if last.replace(found.key.clone()) >= last {
+                    return Err(ArchiveError::Unordered(space).into());
+                }
+                let mut wanted = next(Some(&found.key)).await?;
+                while let Some(absent) = wanted.take_if(|wanted| wanted.key < found.key) {
+                    self.compare(Some(&absent), None).await?;
+                    wanted = next(Some(&found.key)).await?;
+                }
+                self.compare(wanted.as_ref(), Some(found)).await?;
+            }
+            self.pace.pass(bytes).await;
+            Ok(true)
+        };
+        if let Some(range) = range {
+            cluster.read_range(space, range, now, visit).await?;
+        }
+        while let Some(absent) = next(None).await? {
+            self.compare(Some(&absent), None).await?;
+        }
+        Ok(())
+    }
+
+    /// Merges the cluster's transactional pairs in `range` with its earlier ones.
+    async fn run_on_past(&mut self, range: (Bytes, Bytes), mut included: Included) -> Result<()> {
+        let (cluster, space) = (self.cluster, self.space);
+        let Api::Txn(api) = space.api() else {
+            unreachable!("{space} keys have no history");
+        };
+        let client = cluster.txn.clone().with_api_version(api);
+        let past = client.snapshot(Timestamp::from_version(self.archive_ts));
+        let ranges = match self.mode {
+            Mode::Count { sees_all: true, .. } => vec![range],
+            _ => {
+                changed_ranges(
+                    &client,
+                    &Scan::range(range.0, range.1),
+                    past.timestamp(),
+                    self.now,
+                )
+                .await?
+            }
+        };
+        for range in ranges {
+            let (mut pages, mut page) = (
+                past.pages(Scan::range(&range.0, &range.1))?,
+                VecDeque::new(),
+            );
+            let next = async |last: Option<&Bytes>| {
+                while page.is_empty()
+                    && let Some(mut pairs) = next_pairs(&mut pages).await?
+                {
+                    included.filter(cluster, space, &mut pairs).await?;
+                    page = pairs.into();
+                }
+                Ok(take_up_to(&mut page, last))
+            };
+            self.run(Some(range), next).await?;
+        }
+        Ok(())
+    }
+
     /// Compares the archive's and the cluster's pair of one key.
     async fn compare(
         &mut self,
@@ -260,7 +289,7 @@ impl Merge<'_, '_> {
         };
         let mode = self.mode;
         let observe = |change| {
-            if let Mode::Count(observer) = mode {
+            if let Mode::Count { observer, .. } = mode {
                 observer(space, pair, change);
             }
         };
@@ -317,6 +346,9 @@ impl Merge<'_, '_> {
     async fn flush(&mut self) -> Result<()> {
         let batch = std::mem::take(&mut self.batch);
         let bytes = std::mem::take(&mut self.batch_bytes);
+        if let Some(past) = &mut self.past {
+            past.confirm(self.cluster).await?;
+        }
         if let Some(period) = self.later {
             let keys = batch.iter().map(|(key, ..)| key.clone()).collect();
             self.counts.later += count_written(self.cluster, self.space, keys, period).await?;

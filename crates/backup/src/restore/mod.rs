@@ -14,7 +14,7 @@
 //!    requested. Then the marker is removed.
 //!
 //! A target that has data is restored by `overwrite` instead, which writes the differences (`diff`).
-//! It first checks that they fit (`quotas`). `undo` overwrites with the cluster's own past, and
+//! It first checks that they fit (`quotas`). `undo` overwrites with the cluster's own past (`origin`), and
 //! checks what a resumed run discards (`later`). All of them name the keys that `locks` keep them from restoring.
 
 mod access;
@@ -23,6 +23,7 @@ mod diff;
 mod later;
 mod locks;
 mod marker;
+mod origin;
 mod overwrite;
 mod part;
 mod plan;

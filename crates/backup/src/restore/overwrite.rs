@@ -18,9 +18,10 @@ use strata_proto::keyspacepb::{KeyspaceMeta, KeyspaceState};
 use strata_proto::stratapb::{ArchiveHeader, StoredPair, Version1Use};
 use strata_scheduler::overlap;
 
-use super::diff::{self, Change, Differences, Mode, rewound};
+use super::diff::{self, Change, Differences, Mode};
 use super::locks::LockNames;
 use super::marker::{self, Marker};
+use super::origin::{Origin, rewound};
 use super::plan::{self, Keyspaces};
 use super::quotas::QuotaUsage;
 use super::source::join;
@@ -41,8 +42,8 @@ const NO_UNDO: &str = "only an earlier backup can undo this overwrite";
 /// The result of a successful overwrite.
 #[derive(Debug)]
 pub struct Overwritten {
-    /// Summary of the archive.
-    pub summary: Summary,
+    /// Summary of the archive. An undo has none.
+    pub summary: Option<Summary>,
     /// The header of the selected part of the archive.
     pub part: ArchiveHeader,
     /// Whether the differences were only counted.
@@ -83,7 +84,7 @@ pub async fn overwrite(
     is_dry_run: bool,
 ) -> Result<Overwritten> {
     let run = if is_dry_run { Run::Dry } else { Run::Write };
-    overwrite_from(client, &file, &options, run).await
+    overwrite_from(client, Origin::Archive(&file), &options, run).await
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -92,24 +93,26 @@ pub(super) enum Run {
     Write,
     /// The dry run of an undo.
     Preview,
-    /// An undo, whose archive holds the cluster's own keys as of an earlier time. Its dry run has
-    /// already been done.
+    /// An undo, whose dry run has already been done.
     Undo,
 }
 
 pub(super) async fn overwrite_from(
     client: &RawClient,
-    file: &File,
+    mut origin: Origin<'_>,
     options: &RestoreOptions,
     run: Run,
 ) -> Result<Overwritten> {
-    let reader = rewound(file).await?;
+    let header = match &origin {
+        Origin::Archive(file) => rewound(file).await?.header().clone(),
+        Origin::Past(past) => past.header.clone(),
+    };
     let is_dry_run = matches!(run, Run::Dry | Run::Preview);
-    let part = narrow(reader.header(), &options.selection)?;
+    let part = narrow(&header, &options.selection)?;
     if part.salvaged && !options.allow_salvaged {
         return Err(Error::Salvaged);
     }
-    let id = marker::id(reader.header(), &part, true);
+    let id = marker::id(&header, &part, true);
     let (cluster, progress) = (Cluster::new(client), &*options.progress);
     if part.cluster_id != client.scheduler().cluster_id() && !options.allow_other_cluster {
         let error = Error::OtherCluster(part.cluster_id);
@@ -125,7 +128,10 @@ pub(super) async fn overwrite_from(
     check_mode(&cluster, &part).await?;
     let now_ms = cluster.txn.timestamp().await?.physical as u64;
     warn_if_behind(now_ms, &part, progress);
-    let (summary, keyspace_ids) = verify(reader, part.clone(), options).await?;
+    let (summary, keyspace_ids) = match origin {
+        Origin::Archive(file) => verify(rewound(file).await?, part.clone(), options).await?,
+        Origin::Past(_) => Default::default(),
+    };
     let (keyspaces, has_disabled) = check(&cluster, &part, &keyspace_ids, options).await?;
     // Reading the erasures also begins their record, which must precede the undo timestamp.
     cluster.erasures(u64::MAX).await?;
@@ -154,7 +160,7 @@ pub(super) async fn overwrite_from(
         progress.begin(stage, None);
         let found = diff::pass(
             &cluster,
-            (file, &part, &options.uncertain),
+            (&mut origin, &part, &options.uncertain),
             (since, hold.timestamp),
             mode,
             &mut pace,
@@ -183,7 +189,11 @@ pub(super) async fn overwrite_from(
                 keys.push((space, Bytes::copy_from_slice(&pair.key), change));
             }
         };
-        done.differences = pass(Stage::Comparing, Mode::Count(&observe)).await?;
+        let mode = Mode::Count {
+            observer: &observe,
+            sees_all: !quotas.is_empty(),
+        };
+        done.differences = pass(Stage::Comparing, mode).await?;
         done.keys = keys.into_inner().concat();
         done.keys.truncate(LISTED_KEYS_MAX);
         for quota in &quotas {
@@ -294,7 +304,7 @@ async fn verify(
     mut reader: Reader<File>,
     part: ArchiveHeader,
     options: &RestoreOptions,
-) -> Result<(Summary, BTreeSet<u32>)> {
+) -> Result<(Option<Summary>, BTreeSet<u32>)> {
     let (progress, mut ids) = (options.progress.clone(), BTreeSet::new());
     progress.begin(Stage::Verifying, None);
     let verify = move || {
@@ -303,7 +313,7 @@ async fn verify(
             block.clip(Scope::of(&part));
             ids.extend(block.keyspace_ids());
         }
-        Ok((reader.summary(), ids))
+        Ok((Some(reader.summary()), ids))
     };
     join(tokio::task::spawn_blocking(verify)).await
 }

@@ -1,20 +1,19 @@
-//! Returns transactional keys to an earlier time: backs that time up, and overwrites with it.
+//! Returns transactional keys to an earlier time, by overwriting them with the snapshot of that time.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 
+use strata_client::RawClient;
 use strata_client::internal::moment::{LOCAL_CLOCK, Moment};
-use strata_client::{RawClient, Timestamp};
 use strata_scheduler::undo_hash;
 
 use super::marker::{command_hash, id_of, incomplete_restores};
+use super::origin::{Origin, Past};
 use super::overwrite::{Run, overwrite_from};
 use super::{Overwritten, RestoreOptions};
-use crate::archive::ArchiveError;
 use crate::cluster::{Cluster, printed_version};
-use crate::hold::Hold;
+use crate::create::Plan;
 use crate::repository::date;
-use crate::{CreateOptions, Error, Progress, Result, Selection, Time, create};
+use crate::{CreateOptions, Error, Progress, Result, Selection, Time};
 
 /// What to undo.
 pub struct UndoOptions {
@@ -26,8 +25,6 @@ pub struct UndoOptions {
     pub to: Moment,
     /// Skip the ranges whose history is erased, instead of failing.
     pub allow_erased: bool,
-    /// The directory for a compressed copy of the keys.
-    pub scratch: PathBuf,
     /// Receives progress reports and warnings.
     pub progress: Arc<dyn Progress>,
 }
@@ -47,7 +44,6 @@ pub async fn undo(
         selection,
         to,
         allow_erased,
-        scratch,
         progress,
     } = options;
     let (cluster, hash) = (
@@ -89,13 +85,16 @@ pub async fn undo(
         rate_limit: None,
         progress,
     };
+    let (mut plan, erasures, hold) =
+        Plan::begin(&cluster, &backup, format!("undo-{run_id:016x}")).await?;
     let work = Box::pin(async {
-        let file = tempfile::tempfile_in(scratch).map_err(Error::Scratch)?;
-        match create(client, backup, file.try_clone().map_err(Error::Scratch)?).await {
-            Err(Error::Archive(ArchiveError::Write(error))) => return Err(Error::Scratch(error)),
-            created => created?,
+        let mut past = Past {
+            header: plan.header(&cluster, hold.timestamp).await?,
+            ranges: plan.ranges,
+            erasures,
         };
-        let planned = overwrite_from(client, &file, &options, Run::Preview).await?;
+        let planned =
+            overwrite_from(client, Origin::Past(&mut past), &options, Run::Preview).await?;
         if let Some(own) = own {
             // Repeating a command such as `undo --to -10m` normally resumes the interrupted undo.
             // But if clients have written since, the user may mean a new mistake ten minutes ago.
@@ -121,21 +120,12 @@ pub async fn undo(
         ));
         // The ID names the holds of a run, whose releases may still be in flight.
         options.run_id = !run_id;
-        let done = overwrite_from(client, &file, &options, Run::Undo).await?;
+        let done = overwrite_from(client, Origin::Past(&mut past), &options, Run::Undo).await?;
         Ok(Overwritten {
             keys: planned.keys,
             ..done
         })
     });
-    match Hold::acquire_at(
-        &cluster,
-        format!("undo-{run_id:016x}"),
-        Timestamp::from_version(timestamp),
-    )
-    .await
-    {
-        // The backup then fails too, and names the readable times.
-        Err(Error::HoldLapsed) => work.await,
-        hold => hold?.beside(work).await,
-    }
+    // Should the hold lapse, the stores refuse to read the past.
+    hold.beside(work).await
 }

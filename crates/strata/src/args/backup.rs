@@ -281,7 +281,7 @@ interruption, repeat the command. If a client has written the keys meanwhile, us
 pub struct UndoArgs {
     /// Revert only this commit, in one transaction: a version or timestamp from `strata txn history`.
     /// Keys that have changed since are named, and stay as they are.
-    #[arg(long, value_name = "VERSION", value_parser = time::commit, conflicts_with_all = ["allow_erased", "scratch_dir"])]
+    #[arg(long, value_name = "VERSION", value_parser = time::commit, conflicts_with = "allow_erased")]
     pub commit: Option<Moment>,
     /// If several transactions share the commit's version, revert this one, as `strata txn show` names it.
     #[arg(long, value_name = "ID", conflicts_with = "to")]
@@ -294,7 +294,7 @@ pub struct UndoArgs {
     #[arg(long, value_name = "TIME", value_parser = time::moment, allow_hyphen_values = true)]
     pub to: Option<Moment>,
     /// Bring back the keys that existed at that time and are gone now, and change no other key.
-    #[arg(long, conflicts_with_all = ["commit", "allow_erased", "scratch_dir"])]
+    #[arg(long, conflicts_with_all = ["commit", "allow_erased"])]
     pub only_deleted: bool,
     #[command(flatten)]
     pub scope: ScopeArgs,
@@ -320,6 +320,4 @@ pub struct UndoArgs {
     /// Skip the ranges whose history a range or keyspace deletion has erased.
     #[arg(long)]
     pub allow_erased: bool,
-    #[command(flatten)]
-    pub scratch: ScratchArgs,
 }

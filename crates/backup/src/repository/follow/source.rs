@@ -14,7 +14,7 @@ use strata_proto::stratapb::{
 
 use crate::cluster::Cluster;
 use crate::erasures::{ErasureWatch, TxnRanges};
-use crate::space::Scope;
+use crate::space::{Scope, SpaceExt};
 use crate::{Error, Result, Space, create, policy};
 
 pub(in crate::repository) trait Source {
@@ -162,17 +162,18 @@ impl Source for Live {
             .await?
             .api_v1();
         for space in Space::ALL {
+            let Some((mut start, end)) = space.range(scope) else {
+                continue;
+            };
             if space < from.0 || space == Space::TxnV1 && api_v1 != Version1Use::Transactional {
                 continue;
             }
-            let first = if space == from.0 {
-                from.1.clone()
-            } else {
-                Bytes::new()
-            };
+            if space == from.0 {
+                start = start.max(from.1.clone());
+            }
             let read = self
                 .cluster
-                .read_from((space, scope), first, timestamp, async |page| {
+                .read_range(space, (start, end), timestamp, async |page| {
                     let changes = page.pairs.into_iter().map(|pair| FeedChange {
                         space: space as i32,
                         key: pair.key,

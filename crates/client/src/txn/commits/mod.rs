@@ -5,6 +5,7 @@
 //! that page. A page of a prefix's history needs a scan of the whole prefix, during which the
 //! commits are counted, and only the newest are retained.
 
+pub(crate) mod ranges;
 pub(crate) mod revert;
 mod scan;
 

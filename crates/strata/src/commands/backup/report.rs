@@ -7,6 +7,7 @@ use strata_backup::archive::{Summary, version};
 use strata_backup::{
     Added, Change, Differences, Overwritten, Progress, Selection, Space, Stage, keyspace_name,
 };
+use strata_proto::stratapb::ArchiveHeader;
 
 use crate::commands::scheduling::api_v1_name;
 use crate::{confirm, output, progress, text};
@@ -75,12 +76,12 @@ fn json_name(space: Space) -> &'static str {
     }
 }
 
-fn only_keyspace(summary: &Summary) -> Option<&str> {
-    keyspace_name(&summary.header, summary.header.keyspace_id?)
+fn only_keyspace(header: &ArchiveHeader) -> Option<&str> {
+    keyspace_name(header, header.keyspace_id?)
 }
 
-fn grants(summary: &Summary) -> u64 {
-    let users = summary.header.users.iter();
+fn grants(header: &ArchiveHeader) -> u64 {
+    let users = header.users.iter();
     users.map(|user| user.grants.len() as u64).sum()
 }
 
@@ -126,10 +127,10 @@ pub fn json(summary: &Summary) -> Value {
         "timestamp": (!header.salvaged).then_some(header.timestamp),
         "api_v1": api_v1_name(header.api_v1()),
         "prefix": text::to_json(&header.prefix, false),
-        "keyspace": only_keyspace(summary),
+        "keyspace": only_keyspace(header),
         "keyspaces": header.keyspaces.len(),
         "users": header.users.len(),
-        "grants": grants(summary),
+        "grants": grants(header),
         "quotas": header.quotas.len(),
         "without_raw": header.without_raw,
         "backdated": header.is_backdated,
@@ -143,8 +144,7 @@ pub fn json(summary: &Summary) -> Value {
 }
 
 /// Describes an archive, without its totals.
-fn heading(summary: &Summary) -> String {
-    let header = &summary.header;
+fn heading(header: &ArchiveHeader, archive_bytes: u64) -> String {
     let created = i64::try_from(header.created_ms)
         .ok()
         .and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
@@ -160,17 +160,17 @@ fn heading(summary: &Summary) -> String {
         "archive {:016x} of cluster {}, created {created}: {}{mode}",
         header.id,
         header.cluster_id,
-        output::bytes(summary.archive_bytes),
+        output::bytes(archive_bytes),
     )];
     if !header.keyspaces.is_empty() || !header.users.is_empty() {
         lines.push(format!(
             "{}, {} and {}",
             output::count(header.keyspaces.len() as u64, "keyspace"),
             output::count(header.users.len() as u64, "user"),
-            output::count(grants(summary), "grant"),
+            output::count(grants(header), "grant"),
         ));
     }
-    if let Some(name) = only_keyspace(summary) {
+    if let Some(name) = only_keyspace(header) {
         lines.push(format!("only keyspace {name}"));
     }
     if !header.prefix.is_empty() {
@@ -224,7 +224,7 @@ pub fn text(summary: &Summary) -> String {
     });
     format!(
         "{}\n\n{}",
-        heading(summary),
+        heading(&summary.header, summary.archive_bytes),
         output::table(&["DATA", "KEYS", "SIZE"], &Vec::from_iter(rows))
     )
 }
@@ -249,14 +249,6 @@ pub fn sum(done: &Overwritten, count: fn(Differences) -> u64) -> u64 {
 pub fn locks_line(done: &Overwritten) -> Option<String> {
     let locks = sum(done, |found| found.locks);
     (locks > 0).then(|| format!("{} left unchanged", output::count(locks, "lock")))
-}
-
-/// Returns the archive's summary, with the header of the overwritten part.
-fn selected(done: &Overwritten) -> Summary {
-    Summary {
-        header: done.part.clone(),
-        ..done.summary.clone()
-    }
 }
 
 /// Returns the change, the keyspace and the user key of each listed difference.
@@ -297,10 +289,10 @@ pub fn key_lines(done: &Overwritten) -> Vec<String> {
 }
 
 /// Says how to undo an overwrite of `part`.
-fn undo_advice(part: &Summary, version: &str, connection: &str) -> String {
+fn undo_advice(part: &ArchiveHeader, version: &str, connection: &str) -> String {
     let selection = Selection {
         keyspace: only_keyspace(part).map(str::to_owned),
-        prefix: part.header.prefix.clone(),
+        prefix: part.prefix.clone(),
         ..Selection::default()
     };
     let flags = selection.flags();
@@ -315,16 +307,20 @@ fn undo_advice(part: &Summary, version: &str, connection: &str) -> String {
 }
 
 pub fn overwritten_json(done: &Overwritten) -> Value {
-    let mut json = restored_json(&done.summary, done.added);
+    // An undo does not read most unchanged keys, so it omits that last count.
+    let (mut json, shown) = match &done.summary {
+        Some(summary) => (restored_json(summary, done.added), 4),
+        None => (json!({ "timestamp": done.part.timestamp }), 3),
+    };
     for (space, found) in Space::ALL.iter().zip(&done.differences) {
-        for (name, count) in counts(found) {
+        for (name, count) in counts(found).into_iter().take(shown) {
             json["spaces"][json_name(*space)][name] = count.into();
             json[name] = (json[name].as_u64().unwrap_or(0) + count).into();
         }
     }
     json["skipped_keys"] = skipped(done).into();
     json["unchanged_locks"] = sum(done, |found| found.locks).into();
-    json["keyspace"] = only_keyspace(&selected(done)).into();
+    json["keyspace"] = only_keyspace(&done.part).into();
     json["prefix"] = text::to_json(&done.part.prefix, false);
     json["partial"] = (done.is_partial || skipped(done) > 0).into();
     json["differing_keys"] = differing(done).map(|(verb, space, keyspace, key)| {
@@ -353,7 +349,7 @@ pub fn overwritten_text(done: &Overwritten, before: Option<String>, connection: 
     );
     let [txn_v1, txn_v2, raw_v1, raw_v2] = done.differences.map(Differences::total);
     let keys = output::count(txn_v1 + txn_v2 + raw_v1 + raw_v2, "key");
-    let (part, skipped) = (selected(done), skipped(done));
+    let (part, skipped) = (&done.part, skipped(done));
     let mut lines = key_lines(done);
     lines.push(if done.is_dry_run {
         format!("dry run: {keys} would be overwritten")
@@ -372,12 +368,17 @@ pub fn overwritten_text(done: &Overwritten, before: Option<String>, connection: 
         let keys = output::count(skipped, "differing key");
         lines.push(format!("{keys} skipped in the archive's missing ranges"));
     }
-    lines.extend(before.map(|version| undo_advice(&part, &version, connection)));
+    lines.extend(before.map(|version| undo_advice(part, &version, connection)));
     if raw_v1 + raw_v2 > 0 {
         lines.push("raw keys have no history: only an earlier backup undoes their changes".into());
     }
     if done.added.users + done.added.grants + done.added.quotas > 0 {
         lines.push(added_text(done.added));
     }
-    format!("{}\n\n{table}\n\n{}", heading(&part), lines.join("\n"))
+    let bytes = done.summary.as_ref().map_or(0, |all| all.archive_bytes);
+    format!(
+        "{}\n\n{table}\n\n{}",
+        heading(part, bytes),
+        lines.join("\n")
+    )
 }

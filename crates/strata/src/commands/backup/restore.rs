@@ -214,8 +214,8 @@ async fn overwrite(
     let mut done = strata_backup::overwrite(&client, file, options, is_dry_run).await?;
     done.is_partial |= spares_raw;
     bar.clear();
-    if !is_dry_run {
-        warn_if_open(&client, &done.summary).await;
+    if !is_dry_run && let Some(summary) = &done.summary {
+        warn_if_open(&client, summary).await;
     }
     let txn = strata_client::TxnClient::new(client.scheduler().clone());
     let before = super::printed_version(&txn, done.undo_timestamp).await;

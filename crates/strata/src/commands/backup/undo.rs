@@ -46,7 +46,6 @@ async fn undo(
         selection: selection.clone(),
         to,
         allow_erased: args.allow_erased,
-        scratch: args.scratch.dir(),
         progress: bar.clone(),
     };
     let is_wanted = async |planned: &Overwritten| {
