@@ -2,6 +2,9 @@
 //!
 //! An attempt reads the keys that it checks, renews or adds to at its start timestamp, and locks them in
 //! its commit. A write to one of them in between is therefore a conflict, after which it runs again.
+//!
+//! The commonest call is a put of the one key that it checks. That first leaves the check to the store,
+//! and so needs no read.
 
 use super::lease::Lease;
 use super::retries::Locking;
@@ -15,6 +18,7 @@ use std::collections::BTreeSet;
 use std::pin::pin;
 use std::time::Duration;
 use strata_planted_faults::planted;
+use strata_proto::kvrpcpb::{Mutation, Op};
 use strata_proto::refusal::{TOO_LARGE, TOO_MANY_KEYS};
 
 /// Maximum total size of the values that unmet conditions report.
@@ -172,6 +176,17 @@ impl TxnClient {
                 return invalid(&format!("key \"{}\" is written twice", key.escape_ascii()));
             }
         }
+        if let ([Check::Version { key, committed }], [Write::Put(written, value, None)]) =
+            (checks, writes)
+            && key == written
+            && let Some(ts) = self.try_replace(key, *committed, value).await?
+        {
+            return Ok(Written::Committed {
+                ts,
+                sums: Vec::new(),
+                deleted: 0,
+            });
+        }
         let _turns = self.await_turns(writes).await?;
         // The adds of several clients could keep failing each other, so they queue for the key's lock.
         // The keys under a prefix cannot be locked before they are read.
@@ -191,6 +206,32 @@ impl TxnClient {
             )
         })
         .await
+    }
+
+    /// Puts a value if the store finds the key as expected. Returns `None` if nothing was written, and
+    /// only an ordinary attempt can tell why: the key may also be locked or expire, or the store be older.
+    async fn try_replace(
+        &self,
+        key: &[u8],
+        committed: Option<Timestamp>,
+        value: &Bytes,
+    ) -> TxnResult<Option<Timestamp>> {
+        let mutation = Mutation {
+            op: committed.map_or(Op::Insert, |_| Op::StrataReplace).into(),
+            key: self.api.key(key)?,
+            value: value.clone(),
+            strata_replaced_ts: committed.map_or(0, |ts| ts.version()),
+            ..Mutation::default()
+        };
+        let txn = self
+            .clone()
+            .with_lock_timeout(Duration::ZERO)
+            .begin()
+            .await?;
+        match txn.commit_only(vec![mutation]).await {
+            Err(error @ (TxnError::Unknown(_) | TxnError::Unavailable(_))) => Err(error),
+            result => Ok(result.ok()),
+        }
     }
 
     /// Waits until no other call of this client renews or adds to the same keys.

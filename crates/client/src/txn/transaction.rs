@@ -309,7 +309,16 @@ impl Transaction {
             return Ok(self.start_timestamp());
         }
         self.check_replaced_inserts().await?;
-        let mut mutations: Vec<_> = self.buffer.into_iter().map(mutation).collect();
+        let buffer = std::mem::take(&mut self.buffer);
+        self.commit_only(buffer.into_iter().map(mutation).collect())
+            .await
+    }
+
+    /// Commits these mutations, which are sorted by key, instead of the buffered ones.
+    pub(super) async fn commit_only(
+        mut self,
+        mut mutations: Vec<Mutation>,
+    ) -> TxnResult<Timestamp> {
         let locks = self.locks.as_mut();
         let pessimistic = locks.and_then(|locks| locks.hand_over(&mut mutations));
         let commit = Commit {

@@ -236,7 +236,7 @@ impl KeyCheck<'_> {
         let kind = match op {
             _ if only_checks(request, self.mutation) => return Ok(None),
             Op::CheckNotExists => Op::Lock,
-            Op::Insert | Op::StrataExpiringPut => Op::Put,
+            Op::Insert | Op::StrataExpiringPut | Op::StrataReplace => Op::Put,
             other => other,
         };
         let value = (kind == Op::Put).then(|| value.clone());
@@ -389,7 +389,15 @@ impl KeyCheck<'_> {
         if exists && matches!(self.mutation.op(), Op::Insert | Op::CheckNotExists) {
             return Err(already_exists(key).into());
         }
-        if assertion == Assertion::None || exists == (assertion == Assertion::Exist) {
+        // A value that expires could do so before the commit, so it never counts as the replaced one.
+        let is_replaced = |(commit_ts, write): &(Timestamp, Write)| {
+            exists && !write.is_expiring() && commit_ts.0 == self.mutation.strata_replaced_ts
+        };
+        let holds = match self.mutation.op() {
+            Op::StrataReplace => change.is_some_and(is_replaced),
+            _ => assertion == Assertion::None || exists == (assertion == Assertion::Exist),
+        };
+        if holds {
             return Ok(());
         }
         let failed = AssertionFailed {

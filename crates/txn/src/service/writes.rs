@@ -158,7 +158,8 @@ impl TxnService {
                     | Op::Lock
                     | Op::Insert
                     | Op::CheckNotExists
-                    | Op::StrataExpiringPut)
+                    | Op::StrataExpiringPut
+                    | Op::StrataReplace)
             )
         };
         if let Some(mutation) = request

@@ -67,6 +67,52 @@ async fn checked_keys_are_locked_and_checked_again_after_a_conflict() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn put_of_the_checked_key_reads_only_if_the_store_refuses_it() {
+    let written = || reply!(Prewrite PrewriteResponse, one_pc_commit_ts: START + 101);
+    let committed = Ok(Conditional::Committed(Timestamp::from_version(START + 101)));
+    let unknown = Err(TxnError::Unknown("lost".into()));
+    for (expected, replies, result, ops) in [
+        (
+            Some(5),
+            vec![written()],
+            &committed,
+            &[Op::StrataReplace][..],
+        ),
+        (None, vec![written()], &committed, &[Op::Insert]),
+        // An older store refuses the operation.
+        (
+            Some(5),
+            vec![prewrite_aborted(), found("a", 5), written()],
+            &committed,
+            &[Op::StrataReplace, Op::Put],
+        ),
+        (
+            Some(5),
+            vec![prewrite_aborted(), found("a", 6)],
+            &Ok(Conditional::Failed(vec![0])),
+            &[Op::StrataReplace],
+        ),
+        (
+            Some(5),
+            vec![lost(), prewrite_aborted()],
+            &unknown,
+            &[Op::StrataReplace; 2],
+        ),
+    ] {
+        let (client, script) = scripted(replies);
+        let checks = [Check::Version {
+            key: "a".into(),
+            committed: expected.map(Timestamp::from_version),
+        }];
+        let writes = [("a".into(), Some("1".into()))];
+        assert_eq!(&client.write_if(&checks, &writes).await, result);
+        let sent = prewritten_mutations(&script);
+        assert_eq!(Vec::from_iter(sent.iter().map(kvrpcpb::Mutation::op)), ops);
+        assert_eq!(sent[0].strata_replaced_ts, expected.unwrap_or(0));
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn conditional_write_is_not_repeated_after_an_unknown_outcome() {
     let (client, _script) = scripted(vec![lost(), prewrite_aborted()]);
     let writes = [("a".into(), None), ("a".into(), None)];

@@ -28,7 +28,8 @@
 //! ```
 //! A mutation is `KEY=VALUE`, `del:KEY`, `lock:KEY`, `insert:KEY=VALUE`, `absent:KEY`,
 //! `rollback:KEY`, or `untilMILLISECONDS:KEY=VALUE` for a put that expires. The latter may follow
-//! `hold:`, `renew:` or `wait:`, for the marks of an application's lock.
+//! `hold:`, `renew:` or `wait:`, for the marks of an application's lock. `replaceTS:KEY=VALUE`
+//! requires the key's value to have been committed at `TS`.
 //! By default, a request's first key is its primary key, and also selects its
 //! region. A timestamp is a number, `max`, or `MILLISECONDSms+LOGICAL`. In keys and values, `''` is
 //! the empty string, `v*300` is the byte `v` repeated 300 times, and a leading `~` stands for the
@@ -81,6 +82,16 @@ pub fn mutation(text: &str) -> Mutation {
         return Mutation {
             op: Op::StrataExpiringPut.into(),
             strata_expires_at_ms: time.parse().unwrap(),
+            ..mutation(put)
+        };
+    }
+    if let Some((time, put)) = text
+        .strip_prefix("replace")
+        .and_then(|rest| rest.split_once(':'))
+    {
+        return Mutation {
+            op: Op::StrataReplace.into(),
+            strata_replaced_ts: timestamp(time),
             ..mutation(put)
         };
     }

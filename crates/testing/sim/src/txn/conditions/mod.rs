@@ -96,9 +96,14 @@ impl Actor {
             let first = self.rng.random_range(0..REGISTERS);
             let second = (first + self.rng.random_range(1..REGISTERS)) % REGISTERS;
             let is_put = self.rng.random_ratio(5, 6);
-            if let Ok(claims) = self.read([key(first), key(second)]).await
-                && self.write(claims, key(first), is_put).await == Outcome::Failed
-            {
+            let Ok(mut claims) = self.read([key(first), key(second)]).await else {
+                continue;
+            };
+            // The store itself checks a put whose only condition is on its own key.
+            if second == 0 {
+                claims.pop();
+            }
+            if self.write(claims, key(first), is_put).await == Outcome::Failed {
                 self.count("failed checks");
             }
         }
