@@ -24,7 +24,7 @@ pub struct Options {
     pub repeat_unknown_writes: bool,
     /// Number of connections to each store. One connection handles tens of thousands of requests
     /// per second. Small transactional requests share a stream on one of the connections. When the
-    /// client is busy, retryable raw calls on single keys also share a stream. Default: 1.
+    /// client is busy, raw calls on single keys also share a stream. Default: 1.
     pub connections_per_store: usize,
     /// Seed of the random generator that adds jitter to the backoff. Default: random, so that
     /// identical processes do not retry in step.

@@ -2,7 +2,7 @@
 //!
 //! Calls on a stream share messages, which saves CPU time in the client and the store. However, a
 //! call on a stream cannot be cancelled, and its outcome is unknown whenever the stream ends. A
-//! client therefore uses the stream only while it is busy, and only for calls that it may retry.
+//! client therefore uses the stream only while it is busy.
 
 use crate::attempt::{Core, Kind};
 use crate::call::Call;
@@ -32,7 +32,7 @@ macro_rules! define_calls {
                 let in_flight = Arc::strong_count(&counted) - 1;
                 let is_busy = in_flight > UNARY_CALLS_MAX
                     || call.environment.simulator().is_some_and(|simulator| simulator.is_busy());
-                if is_busy && kind != Kind::SingleWrite {
+                if is_busy {
                     let command = Request::$variant(request.clone());
                     let time = call.time.saturating_sub(DEADLINE_MARGIN).max(call.time / 2);
                     if let Sent::OnStream(sent) = self.streams.send_to(&call, command, time) {

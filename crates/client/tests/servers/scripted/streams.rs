@@ -147,12 +147,17 @@ async fn overdue_abandoned_write_is_cancelled_by_a_reset() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn write_that_must_not_be_retried_is_never_sent_on_a_stream() {
+async fn write_that_must_not_be_retried_is_sent_on_a_stream_once() {
     crate::clock::drive();
     let server = Scripted::start().await;
     let client = busy_client(&server, false).await;
+    // A second attempt would succeed.
+    server.plant(vec![Fault::Lose; CALLS]);
+    for result in put_all(&client).await {
+        assert!(matches!(result, Err(Error::Unknown { .. })), "{result:?}");
+    }
+    assert!(take_batched(&server) > 0);
     assert!(put_all(&client).await.iter().all(Result::is_ok));
-    assert_eq!(take_batched(&server), 0);
 }
 
 #[tokio::test(start_paused = true)]
