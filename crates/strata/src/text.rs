@@ -4,7 +4,9 @@ use crate::args::Global;
 use crate::exit::Failure;
 use crate::output;
 use bytes::Bytes;
+use serde::Serialize;
 use serde_json::{Value, json};
+use std::borrow::Cow;
 pub use strata_keys::text::escape;
 
 /// Like [`value`], but warns about escapes that are not decoded, because the key was probably
@@ -76,12 +78,26 @@ pub fn show(bytes: &[u8], as_hex: bool) -> String {
 /// Converts bytes to a JSON string, which is hexadecimal if `as_hex` is set. Without `as_hex`,
 /// bytes that are not valid UTF-8 become the object `{"hex": "..."}`.
 pub fn to_json(bytes: &[u8], as_hex: bool) -> Value {
-    if as_hex {
-        return json!(hex::encode(bytes));
-    }
-    match std::str::from_utf8(bytes) {
-        Ok(text) => json!(text),
-        Err(_) => json!({ "hex": hex::encode(bytes) }),
+    json!(Json::new(bytes, as_hex))
+}
+
+/// The JSON of [`to_json`], for long outputs. It is written without building a tree of copies.
+#[derive(Serialize)]
+#[serde(untagged)]
+pub enum Json<'a> {
+    Text(Cow<'a, str>),
+    Binary { hex: String },
+}
+
+impl<'a> Json<'a> {
+    pub fn new(bytes: &'a [u8], as_hex: bool) -> Self {
+        match str::from_utf8(bytes) {
+            _ if as_hex => Self::Text(hex::encode(bytes).into()),
+            Ok(text) => Self::Text(text.into()),
+            Err(_) => Self::Binary {
+                hex: hex::encode(bytes),
+            },
+        }
     }
 }
 

@@ -3,11 +3,14 @@
 //! If a format accepts a row, it preserves the row's bytes exactly, with or without `--hex`.
 
 use crate::args::Rows;
-use crate::{output, text};
+use crate::output;
+use crate::text::{self, Json};
 use bytes::Bytes;
+use serde::Serialize;
+use serde_json::Value;
 use serde_json::value::RawValue;
-use serde_json::{Value, json};
 use std::collections::BTreeMap;
+use std::num::NonZeroU64;
 use std::path::Path;
 
 /// A key-value pair with its TTL.
@@ -198,14 +201,19 @@ pub fn write(row: &Row, row_format: Rows, hex: bool) -> Result<String, String> {
     }
     match row_format {
         Rows::Json => {
-            let mut line = json!({
-                "key": text::to_json(&row.key, hex),
-                "value": text::to_json(&row.value, hex),
-            });
-            if row.ttl_seconds > 0 {
-                line["ttl"] = json!(row.ttl_seconds);
+            #[derive(Serialize)]
+            struct Line<'a> {
+                key: Json<'a>,
+                #[serde(skip_serializing_if = "Option::is_none")]
+                ttl: Option<NonZeroU64>,
+                value: Json<'a>,
             }
-            Ok(format!("{line}\n"))
+            let line = Line {
+                key: Json::new(&row.key, hex),
+                ttl: NonZeroU64::new(row.ttl_seconds),
+                value: Json::new(&row.value, hex),
+            };
+            Ok(serde_json::to_string(&line).expect("a row is valid JSON") + "\n")
         }
         Rows::Tsv => {
             let (mut key, mut value) = (text::show(&row.key, hex), text::show(&row.value, hex));

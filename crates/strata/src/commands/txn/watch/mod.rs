@@ -4,9 +4,8 @@ mod on_change;
 
 use std::io::IsTerminal;
 
-use bytes::Bytes;
 use futures::{FutureExt, TryStreamExt};
-use serde_json::{Value, json};
+use serde::Serialize;
 use strata_client::internal::moment::LOCAL_CLOCK;
 use strata_client::txn::{Version, WatchEvent, WatchOptions};
 use strata_client::{Timestamp, TxnClient, TxnError};
@@ -15,7 +14,8 @@ use super::key_or_prefix;
 use crate::args::{Format, Global, Moment, WatchArgs};
 use crate::commands::kv::space::Space;
 use crate::exit::{Failure, Outcome};
-use crate::{output, text};
+use crate::output;
+use crate::text::Json;
 use on_change::{OnChange, note_wait};
 
 pub async fn run(global: &Global, space: Space<'_>, args: &WatchArgs) -> Outcome {
@@ -55,27 +55,22 @@ pub async fn run(global: &Global, space: Space<'_>, args: &WatchArgs) -> Outcome
             "the version is from another cluster, or from a history that was reverted: start again with --snapshot",
         ));
     }
-    let printer = Printer {
+    let mut printer = Printer {
         client,
         hex: space.hex,
+        lines: output::Lines::default(),
     };
-    let mut lines = output::Lines::default();
     if args.snapshot {
         let snapshot = client.snapshot(now);
         let mut pages = snapshot.pages(range)?;
         while let Some(items) = connection.explain(pages.next_items().await).await? {
             for item in items {
-                let fields = vec![("key", item.key), ("value", item.value)];
-                lines.push(
-                    &printer
-                        .line("put", item.committed, fields)
-                        .await?
-                        .to_string(),
-                )?;
+                let (ts, key, value) = (item.committed, item.key, item.value);
+                printer.print(&WatchEvent::Put { ts, key, value }).await?;
             }
-            lines.flush()?;
+            printer.lines.flush()?;
         }
-        lines.push(&printer.line("resolved", now, Vec::new()).await?.to_string())?;
+        printer.print(&WatchEvent::Resolved(now)).await?;
     }
     // Only a script resumes from `resolved` lines. On a terminal, they would push the changes away.
     let shows_resolved = global.format == Format::Json || !std::io::stdout().is_terminal();
@@ -93,33 +88,17 @@ pub async fn run(global: &Global, space: Space<'_>, args: &WatchArgs) -> Outcome
         let next = match events.try_next().now_or_never() {
             Some(next) => next,
             None => {
-                lines.flush()?;
+                printer.lines.flush()?;
                 events.try_next().await
             }
         };
         let Some(event) = next.map_err(|error| explain(error, had_grant))? else {
-            return lines.flush();
+            return printer.lines.flush();
         };
         had_grant = space.keyspace.is_some();
-        let expired = matches!(event, WatchEvent::Delete { expired: true, .. });
-        let (kind, ts, fields) = match event {
-            WatchEvent::Put { ts, key, value } => ("put", ts, vec![("key", key), ("value", value)]),
-            WatchEvent::Delete { ts, key, .. } => ("delete", ts, vec![("key", key)]),
-            WatchEvent::Erased { ts, start, end } => {
-                ("erased", ts, vec![("start", start), ("end", end)])
-            }
-            WatchEvent::Resolved(ts) if shows_resolved => ("resolved", ts, Vec::new()),
-            WatchEvent::Stalled(reason) => {
-                note_wait(&reason);
-                continue;
-            }
-            _ => continue,
-        };
-        let mut line = printer.line(kind, ts, fields).await?;
-        if expired {
-            line["expired"] = true.into();
+        if shows_resolved || !matches!(event, WatchEvent::Resolved(_)) {
+            printer.print(&event).await?;
         }
-        lines.push(&line.to_string())?;
     }
 }
 
@@ -144,24 +123,57 @@ fn key_and_command(args: &WatchArgs) -> Result<(Option<&str>, &[String]), Failur
     }
 }
 
+/// An event, as it is printed.
+#[derive(Default, Serialize)]
+struct Line<'a> {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    end: Option<Json<'a>>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    expired: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key: Option<Json<'a>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    start: Option<Json<'a>>,
+    ts: u64,
+    r#type: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value: Option<Json<'a>>,
+    version: String,
+}
+
 struct Printer<'a> {
     client: &'a TxnClient,
     hex: bool,
+    lines: output::Lines,
 }
 
 impl Printer<'_> {
-    async fn line(
-        &self,
-        kind: &str,
-        ts: Timestamp,
-        fields: Vec<(&str, Bytes)>,
-    ) -> Result<Value, Failure> {
-        let version = self.version(ts).await?.to_string();
-        let mut line = json!({ "type": kind, "ts": ts.version(), "version": version });
-        for (name, bytes) in fields {
-            line[name] = text::to_json(&bytes, self.hex);
-        }
-        Ok(line)
+    async fn print(&mut self, event: &WatchEvent) -> Outcome {
+        let (mut line, json) = (Line::default(), |bytes| Some(Json::new(bytes, self.hex)));
+        let (kind, ts) = match event {
+            WatchEvent::Put { ts, key, value } => {
+                (line.key, line.value) = (json(key), json(value));
+                ("put", ts)
+            }
+            WatchEvent::Delete { ts, key, expired } => {
+                (line.key, line.expired) = (json(key), *expired);
+                ("delete", ts)
+            }
+            WatchEvent::Erased { ts, start, end } => {
+                (line.start, line.end) = (json(start), json(end));
+                ("erased", ts)
+            }
+            WatchEvent::Resolved(ts) => ("resolved", ts),
+            WatchEvent::Stalled(reason) => {
+                note_wait(reason);
+                return Ok(());
+            }
+            _ => return Ok(()),
+        };
+        (line.r#type, line.ts) = (kind, ts.version());
+        line.version = self.version(*ts).await?.to_string();
+        self.lines
+            .push(&serde_json::to_string(&line).expect("an event is valid JSON"))
     }
 
     /// Waits out outages, as the watch does. Each call retries for `--timeout`.
