@@ -1,9 +1,6 @@
 //! The interface through which the transaction layer uses its node.
 
-use std::future::{Future, poll_fn};
-use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -126,41 +123,4 @@ pub trait ClusterView: Send + Sync {
     /// Looks up the region that holds a key, and that region's leader. The key must be in the
     /// format of region boundaries. The returned region and leader may be stale.
     fn locate(&self, boundary: Bytes, deadline: Duration) -> BoxFuture<'_, Option<(Region, Peer)>>;
-}
-
-/// Reports a wait to the host, unless the future is ready immediately. The future is borrowed so
-/// that it does not take up its space twice.
-pub(crate) fn waiting<F: Future>(
-    host: &dyn Host,
-    wait: Wait,
-    mut future: Pin<&mut F>,
-) -> impl Future<Output = F::Output> {
-    let mut is_waiting = false;
-    poll_fn(move |context| {
-        let polled = future.as_mut().poll(context);
-        if is_waiting != polled.is_pending() {
-            is_waiting = polled.is_pending();
-            host.note_wait(is_waiting.then_some(wait));
-        }
-        polled
-    })
-}
-
-/// Returns the future's output, or `None` at the deadline. The timer is created lazily, because
-/// most futures here are ready immediately.
-pub(crate) async fn within<T>(
-    host: &dyn Host,
-    deadline: Duration,
-    future: impl Future<Output = T>,
-) -> Option<T> {
-    let (mut future, mut timer) = (pin!(future), None);
-    poll_fn(|context| match future.as_mut().poll(context) {
-        Poll::Ready(output) => Poll::Ready(Some(output)),
-        Poll::Pending => timer
-            .get_or_insert_with(|| host.sleep_until(deadline))
-            .as_mut()
-            .poll(context)
-            .map(|()| None),
-    })
-    .await
 }

@@ -16,7 +16,6 @@ use super::STEP_TIME;
 use super::tenures::Tenures;
 use crate::command::expire::{Piece, survey};
 use crate::error::Result;
-use crate::host::within;
 use crate::mvcc::{Api, Span};
 use crate::service::{Target, TxnService};
 
@@ -50,8 +49,7 @@ impl TxnService {
             }
             if jobs.is_empty() {
                 self.host.sleep_until(tick).await;
-            } else if let Some(Some((job, has_more))) = within(&*self.host, tick, jobs.next()).await
-            {
+            } else if let Some(Some((job, has_more))) = self.within(tick, jobs.next()).await {
                 match has_more {
                     true => queue.push_back(job),
                     false => drop(begun.remove(&job)),

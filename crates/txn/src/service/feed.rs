@@ -24,7 +24,6 @@ use super::{Snapshot, Target, TxnService};
 use crate::command::changes::{self, Locks, api_of, boundaries, records_max};
 use crate::concurrency::KeySet;
 use crate::error::{Error, Refusal, Result};
-use crate::host::within;
 use crate::mvcc::{Api, Reader};
 use crate::timestamp::Timestamp;
 
@@ -213,7 +212,8 @@ impl TxnService {
                 self.in_flight
                     .begin_read((api, target.header.region_id), &keys, None, ts)
             {
-                if within(&*self.host, target.deadline(), blocker.ended)
+                if self
+                    .within(target.deadline(), blocker.ended)
                     .await
                     .is_none()
                 {
@@ -264,8 +264,8 @@ impl TxnService {
     /// Resolves the locks of ended transactions, and pushes live ones past `to_ts`. A transaction that
     /// cannot be pushed delays only its own keys, so the others are still tried.
     async fn unblock(&self, target: &Target, locks: Locks, to_ts: Timestamp) -> Option<()> {
-        let (mut target, now) = (target.clone(), self.host.now());
-        target.header.deadline = now + UNBLOCK_TIME.min(target.deadline().saturating_sub(now) / 2);
+        let mut target = target.clone();
+        target.header.deadline = self.halfway(target.deadline(), UNBLOCK_TIME);
         for ((_, start_ts, api), locks) in locks.blocking {
             target.api = api;
             for lock in self.settle_hidden(&target, locks).await.ok()? {
@@ -357,7 +357,7 @@ impl TxnService {
             });
         }
         let until = deadline.min(now + HOLD_TIME_MAX.min(Duration::from_millis(request.hold_ms)));
-        let changed = within(&*self.host, until, changes.next()).await;
+        let changed = self.within(until, changes.next()).await;
         Some(SurveyResponse {
             replicas: Vec::from_iter(changed.flatten()),
             was_held: true,

@@ -58,8 +58,7 @@ impl TxnService {
         mut request: Request,
         deadline: Duration,
     ) -> Result<Response> {
-        let now = self.host.now();
-        let until = now + HIDDEN_LOCK_WAIT.min(deadline.saturating_sub(now) / 2);
+        let until = self.halfway(deadline, HIDDEN_LOCK_WAIT);
         let context = context_of(&request).cloned().unwrap_or_default();
         let own_target = || self.admit(context.clone(), deadline);
         let attempt = |request| self.dispatch(call, Some(grants.clone()), request, deadline);

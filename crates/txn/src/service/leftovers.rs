@@ -75,8 +75,8 @@ impl TxnService {
     pub(super) async fn resolve_leftovers(&self, target: &Target, mut locks: Vec<LockInfo>) {
         locks.sort_unstable_by(|a, b| a.key.cmp(&b.key));
         locks.dedup_by(|a, b| a.key == b.key);
-        let (mut target, now) = (target.clone(), self.host.now());
-        target.header.deadline = now + RESOLVE_TIME.min(target.deadline().saturating_sub(now) / 2);
+        let mut target = target.clone();
+        target.header.deadline = self.halfway(target.deadline(), RESOLVE_TIME);
         for group in groups(&mut locks) {
             // This check must not roll back a transaction, so it passes time zero, at which no lock
             // has expired. An async commit needs the real time, because its outcome can be

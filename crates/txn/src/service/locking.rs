@@ -35,7 +35,7 @@ use crate::command::pessimistic_lock::pessimistic_lock;
 use crate::concurrency::{HEAD_START, Ticket, Turn, Wanted};
 use crate::coordinator::LOCK_WAIT_MAX;
 use crate::error::{Error, Result, locked, retryable_conflict};
-use crate::host::{Wait, within};
+use crate::host::Wait;
 use crate::timestamp::Timestamp;
 
 /// How long a request waits for a lock before it is reported to region 1 for deadlock detection.
@@ -261,7 +261,7 @@ impl TxnService {
                 Some(end) => {
                     self.end_wait(target, reported.take()).await;
                     let end = end.min(since + HEAD_START);
-                    let woken = within(&*self.host, end, &mut wait.woken).await;
+                    let woken = self.within(end, &mut wait.woken).await;
                     woken.or(Some(Err(Canceled)))
                 }
                 None => {
@@ -305,7 +305,7 @@ impl TxnService {
         // A transaction that requests its first lock holds none that others could wait for. It
         // cannot be part of a deadlock, so its wait is not reported.
         if !request.is_first_lock && report_at < until {
-            if let Some(turn) = within(&*self.host, report_at, &mut waking).await {
+            if let Some(turn) = self.within(report_at, &mut waking).await {
                 return Ok(Some(turn));
             }
             let entry = wait_entry(request.start_version, lock);
@@ -319,7 +319,7 @@ impl TxnService {
                 Either::Right((turn, _)) => return Ok(Some(turn)),
             }
         }
-        Ok(within(&*self.host, until, &mut waking).await)
+        Ok(self.within(until, &mut waking).await)
     }
 
     /// Pauses an optimistic prewrite while a key that it only checks is demanded. Later demands do not
@@ -373,7 +373,9 @@ impl TxnService {
             // responded, because later waiters would be blocked if the turn came meanwhile.
             self.end_wait(target, reported.take()).await;
             let mut wait = self.waiters.enqueue(ticket, entry.clone(), since)?;
-            let woken = within(&*self.host, until.min(began + HEAD_START), &mut wait.woken).await;
+            let woken = self
+                .within(until.min(began + HEAD_START), &mut wait.woken)
+                .await;
             let waited = self.host.now().saturating_sub(began);
             self.metrics.lock_wait_micros.add(waited.as_micros() as u64);
             turn = woken?.ok();
@@ -439,8 +441,7 @@ impl TxnService {
         let Some(lock) = errors[0].locked.as_ref().filter(|_| waits) else {
             return errors;
         };
-        let now = self.host.now();
-        let until = now + PREWRITE_DETECTION_TIME.min(target.deadline().saturating_sub(now) / 2);
+        let until = self.halfway(target.deadline(), PREWRITE_DETECTION_TIME);
         let entry = wait_entry(request.start_version, lock);
         if self.detect_deadlock(entry, until).await.is_ok() {
             return errors;

@@ -27,6 +27,7 @@ mod remote;
 mod settle;
 mod steps;
 mod sync;
+mod time;
 mod wire;
 mod writes;
 

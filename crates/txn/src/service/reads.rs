@@ -21,7 +21,7 @@ use super::{Target, TxnService};
 use crate::command::{get, inspect, scan, scan_lock};
 use crate::concurrency::KeySet;
 use crate::error::{Error, Refusal, Result, locked};
-use crate::host::{Wait, waiting, within};
+use crate::host::Wait;
 use crate::mvcc::ReadAt;
 use crate::timestamp::Timestamp;
 
@@ -52,8 +52,8 @@ impl TxnService {
             self.metrics.in_flight_waits.increment();
         }
         for blocker in blockers {
-            let ended = pin!(within(&*self.host, target.deadline(), blocker.ended));
-            if waiting(&*self.host, Wait::Lock, ended).await.is_none() {
+            let ended = pin!(self.within(target.deadline(), blocker.ended));
+            if self.waiting(Wait::Lock, ended).await.is_none() {
                 return Err(match target.may_read(&blocker.lock.key) {
                     true => locked(blocker.lock).into(),
                     false => Error::unavailable("a write in the region has not completed"),

@@ -21,7 +21,7 @@ use super::admit::check_in_region;
 use super::{Target, TxnService};
 use crate::concurrency::{Entered, Latch, Scope};
 use crate::error::{Error, Result};
-use crate::host::{Wait, waiting, within};
+use crate::host::Wait;
 use crate::mvcc::{Api, Batch, Growth, Reader};
 use crate::timestamp::SafePoints;
 
@@ -101,12 +101,12 @@ impl TxnService {
     }
 
     async fn synced_snapshot(&self, target: &Target, is_tentative: bool) -> Result<Snapshot> {
-        let store = waiting(
-            &*self.host,
-            Wait::Snapshot,
-            pin!(self.request_snapshot(target, is_tentative)),
-        )
-        .await?;
+        let store = self
+            .waiting(
+                Wait::Snapshot,
+                pin!(self.request_snapshot(target, is_tentative)),
+            )
+            .await?;
         let safe = self.sync_leader(target, &store).await?;
         Ok(Snapshot {
             store,
@@ -139,10 +139,9 @@ impl TxnService {
                 reason: "too many transactional writes are in flight",
                 backoff_ms: 100,
             })?;
-        waiting(
-            &*self.host,
+        self.waiting(
             Wait::Latch,
-            pin!(within(&*self.host, target.deadline(), latch.acquired())),
+            pin!(self.within(target.deadline(), latch.acquired())),
         )
         .await
         .ok_or(StoreError::DeadlineExceeded)?;
@@ -216,13 +215,10 @@ impl TxnService {
             }
         };
         self.host.run_read(class, Box::new(job))?;
-        let result = waiting(
-            &*self.host,
-            Wait::Read,
-            pin!(within(&*self.host, deadline, result)),
-        )
-        .await
-        .ok_or(StoreError::DeadlineExceeded)?;
+        let result = self
+            .waiting(Wait::Read, pin!(self.within(deadline, result)))
+            .await
+            .ok_or(StoreError::DeadlineExceeded)?;
         result.map_err(|_| stopping())?
     }
 
@@ -336,7 +332,7 @@ impl TxnService {
             region_id,
             leader: None,
         };
-        let result = within(&*self.host, target.deadline(), outcome).await;
+        let result = self.within(target.deadline(), outcome).await;
         let result = result.and_then(Result::ok).ok_or(undetermined)?;
         if let Err(StoreError::DiskFull { .. }) = result {
             self.uptime.lock().on_unwritable(region, self.host.now());

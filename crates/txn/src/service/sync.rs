@@ -23,7 +23,7 @@ use strata_raftstore::RegionSnapshot;
 use super::{Target, TxnService};
 use crate::concurrency::KeySet;
 use crate::error::{Error, Result};
-use crate::host::{Wait, waiting, within};
+use crate::host::Wait;
 use crate::timestamp::{SafePoints, Timestamp};
 
 /// How far a client's timestamp may be ahead of the newest timestamp that the store has seen. A
@@ -256,10 +256,10 @@ impl TxnService {
     /// 1 is unavailable, the client would keep retrying at this store, which may be isolated.
     async fn sync_while_leading(&self, target: &Target) -> Result<()> {
         let sync = pin!(self.sync(target.deadline()));
-        let mut sync = pin!(waiting(&*self.host, Wait::Timestamp, sync));
+        let mut sync = pin!(self.waiting(Wait::Timestamp, sync));
         loop {
             let check_at = self.host.now() + LEADER_CHECK_INTERVAL;
-            if let Some(result) = within(&*self.host, check_at, &mut sync).await {
+            if let Some(result) = self.within(check_at, &mut sync).await {
                 return result;
             }
             // Keep polling the sync request during the leadership check, because other callers may
@@ -279,7 +279,7 @@ impl TxnService {
         let unavailable =
             |why: &str| Error::unavailable(format!("cannot get a timestamp from region 1: {why}"));
         let sent_before = self.synced.sent.load(Ordering::SeqCst);
-        let turn = within(&*self.host, deadline, self.synced.succeeded.lock()).await;
+        let turn = self.within(deadline, self.synced.succeeded.lock()).await;
         let mut succeeded = turn.ok_or_else(|| unavailable("timed out"))?;
         if *succeeded > sent_before {
             return Ok(());
