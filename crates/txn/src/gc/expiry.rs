@@ -115,16 +115,13 @@ impl TxnService {
         clock_ms: u64,
     ) -> Result<(Vec<Piece>, Vec<Piece>, bool)> {
         // A replaced leader can only miss puts that its successor finds, so no round is needed.
-        let snapshot = self.unconfirmed_snapshot(target).await?;
+        let snapshot = self.unsynced_snapshot(target, true).await?;
         let store = &snapshot.store;
         (self.uptime.lock()).on_leading(&store.region, store.term, self.host.now());
         let bytes_max = KEY_BYTES_MAX.min(self.options.max_entry_bytes / 16);
-        let found = self.compute(
-            &snapshot,
-            ReadClass::Scan,
-            target.deadline(),
-            move |reader| survey(reader, &spans, clock_ms, bytes_max),
-        );
+        let found = self.compute(&snapshot, ReadClass::Scan, target, move |reader| {
+            survey(reader, &spans, clock_ms, bytes_max)
+        });
         let found = found.await?;
         drop(snapshot);
         let due = found.due.len();

@@ -224,12 +224,9 @@ impl TxnService {
                 "collecting up to {safe_point}, but reads are served from {}",
                 snapshot.safe.gc
             );
-            let slice = self.compute(
-                &snapshot,
-                ReadClass::Scan,
-                target.deadline(),
-                move |reader| collect(reader, pass.clone(), safe_point),
-            );
+            let slice = self.compute(&snapshot, ReadClass::Scan, &target, move |reader| {
+                collect(reader, pass.clone(), safe_point)
+            });
             let began = self.host.now();
             let batch;
             (batch, pass) = slice.await?;

@@ -53,16 +53,12 @@ impl TxnService {
                 if ends_before(&now.end_key, &range.1) {
                     range.1 = now.end_key.clone();
                 }
-                let found = self.compute(
-                    &snapshot,
-                    ReadClass::Scan,
-                    target(api).deadline(),
-                    move |reader| {
-                        find(reader, &start, |lock| {
-                            Ok(Some(lock?).filter(|lock| lock.start_ts <= safe_point))
-                        })
-                    },
-                );
+                let step = target(api);
+                let found = self.compute(&snapshot, ReadClass::Scan, &step, move |reader| {
+                    find(reader, &start, |lock| {
+                        Ok(Some(lock?).filter(|lock| lock.start_ts <= safe_point))
+                    })
+                });
                 let mut found = found.await?;
                 drop(snapshot);
                 for group in groups(&mut found.locks) {

@@ -24,7 +24,7 @@ use crate::command::resolve_lock::{Found, find};
 use crate::error::Result;
 use crate::host::LedRegions;
 use crate::mvcc::Api;
-use crate::service::{Snapshot, Target, TxnService, groups};
+use crate::service::{Target, TxnService, groups};
 use crate::timestamp::Timestamp;
 
 /// Maximum number of transactions per region that the sweep remembers between two searches.
@@ -199,18 +199,11 @@ impl TxnService {
     /// Finds the next batch of locks. Does not sync with region 1, so searching a region without
     /// locks puts no load on region 1.
     async fn find_locks(&self, target: &Target, start: Bytes) -> Result<Found> {
-        let snapshot = Snapshot {
-            store: self.store_snapshot(target).await?,
-            api: target.api,
-            safe: self.safe_points(),
-        };
+        let snapshot = self.unsynced_snapshot(target, false).await?;
         // Skip corrupt locks. GC rounds report them, so the sweep does not need to.
-        self.compute(
-            &snapshot,
-            ReadClass::Scan,
-            target.deadline(),
-            move |reader| find(reader, &start, |lock| Ok(lock.ok())),
-        )
+        self.compute(&snapshot, ReadClass::Scan, target, move |reader| {
+            find(reader, &start, |lock| Ok(lock.ok()))
+        })
         .await
     }
 }

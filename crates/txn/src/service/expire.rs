@@ -88,7 +88,7 @@ impl TxnService {
         let checked = self.compute(
             &latched.snapshot,
             class_of(puts.len()),
-            target.deadline(),
+            target,
             move |reader| check(reader, &puts, now, &downtime),
         );
         let mut expired = checked.await?;

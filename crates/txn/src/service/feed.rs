@@ -138,7 +138,7 @@ impl TxnService {
             });
         }
         let (journal, to_ts) = (self.journal(), request.to_ts);
-        let read = self.compute(&snapshot, ReadClass::Scan, deadline, move |reader| {
+        let read = self.compute(&snapshot, ReadClass::Scan, &target, move |reader| {
             let cursor = cursor_of(reader)?;
             Ok((
                 changes::page(reader, &journal, &request, cursor.index)?,
@@ -251,12 +251,9 @@ impl TxnService {
         );
         let (snapshot, request) = (self.snapshot(target).await?, request.clone());
         let pushes = self.feed_pushes.lock().clone();
-        let locks = self.compute(
-            &snapshot,
-            ReadClass::Scan,
-            target.deadline(),
-            move |reader| changes::locks(reader, &request, &pushes),
-        );
+        let locks = self.compute(&snapshot, ReadClass::Scan, target, move |reader| {
+            changes::locks(reader, &request, &pushes)
+        });
         let locks = locks.await?;
         Ok((snapshot, locks))
     }

@@ -174,7 +174,7 @@ impl TxnService {
             let computed = self.compute(
                 &latched.snapshot,
                 class_of(keys.len()),
-                target.deadline(),
+                target,
                 move |reader| pessimistic_lock(reader, &attempt, safe, bytes_max),
             );
             let computed = computed.await;

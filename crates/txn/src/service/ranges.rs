@@ -124,18 +124,13 @@ impl TxnService {
         let (mut next, mut has_rolled_back) = (Some(Bytes::new()), false);
         while let Some(start) = next {
             let (snapshot, wanted) = (self.snapshot(target).await?, resolutions.clone());
-            let found = self.compute(
-                &snapshot,
-                ReadClass::Scan,
-                target.deadline(),
-                move |reader| {
-                    // Skip corrupt locks, so that another transaction's corrupt lock does not fail
-                    // this request.
-                    resolve_lock::find(reader, &start, |lock| {
-                        Ok(lock.ok().filter(|lock| wanted.contains_key(&lock.start_ts)))
-                    })
-                },
-            );
+            let found = self.compute(&snapshot, ReadClass::Scan, target, move |reader| {
+                // Skip corrupt locks, so that another transaction's corrupt lock does not fail
+                // this request.
+                resolve_lock::find(reader, &start, |lock| {
+                    Ok(lock.ok().filter(|lock| wanted.contains_key(&lock.start_ts)))
+                })
+            });
             let found = found.await?;
             drop(snapshot);
             let keys = found.locks.into_iter().map(|lock| lock.key);
@@ -202,12 +197,9 @@ impl TxnService {
             // The latch only awaits pending deletions. Release it at once, because a read grant
             // suffices for this request, which must not block writers while its scan is queued.
             let snapshot = self.latch_region(target).await?.snapshot;
-            let holds_data = self.compute(
-                &snapshot,
-                ReadClass::Scan,
-                target.deadline(),
-                move |reader| reader.holds_data(&reader.span(&request.start_key, &request.end_key)),
-            );
+            let holds_data = self.compute(&snapshot, ReadClass::Scan, target, move |reader| {
+                reader.holds_data(&reader.span(&request.start_key, &request.end_key))
+            });
             return Ok(DeleteRangeResponse {
                 strata_is_empty: !holds_data.await?,
                 ..DeleteRangeResponse::default()
@@ -222,21 +214,16 @@ impl TxnService {
         // Latch the whole region. Otherwise a prewrite could be computed before the deletion but
         // applied after it, and would leave a lock without its value.
         let latched = self.latch_region(target).await?;
-        let computed = self.compute(
-            &latched.snapshot,
-            ReadClass::Scan,
-            target.deadline(),
-            move |reader| {
-                let (mut batch, span) = (
-                    reader.batch(),
-                    reader.span(&request.start_key, &request.end_key),
-                );
-                if reader.holds_records(&span)? {
-                    batch.delete_span(&span, reader.holds_expiring(&span)?);
-                }
-                Ok(batch)
-            },
-        );
+        let computed = self.compute(&latched.snapshot, ReadClass::Scan, target, move |reader| {
+            let (mut batch, span) = (
+                reader.batch(),
+                reader.span(&request.start_key, &request.end_key),
+            );
+            if reader.holds_records(&span)? {
+                batch.delete_span(&span, reader.holds_expiring(&span)?);
+            }
+            Ok(batch)
+        });
         let batch = computed.await?;
         // Record the erasure first, so that whoever misses the data finds the record. Keep the latch
         // meanwhile, so that whoever finds the record can await the outcome with `notify_only`.

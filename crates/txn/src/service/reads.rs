@@ -105,7 +105,7 @@ impl TxnService {
         let class = class_of(keys.len());
         let is_oversized = |key: &&Bytes| key.len() > self.options.max_key_bytes;
         let oversized: Vec<Bytes> = keys.iter().filter(is_oversized).cloned().collect();
-        let pairs = self.compute(&snapshot, class, target.deadline(), move |reader| {
+        let pairs = self.compute(&snapshot, class, target, move |reader| {
             check_in_region(reader.region, &keys)?;
             get::get(reader, &keys, &read, need_commit_ts, bytes_max)
         });
@@ -274,16 +274,11 @@ impl TxnService {
             within: target.readable(),
         };
         let bytes_max = self.response_bytes_max(request.strata_max_response_bytes);
-        let pairs = self.compute(
-            &snapshot,
-            ReadClass::Scan,
-            target.deadline(),
-            move |reader| {
-                let before = reader.steps_left();
-                let pairs = scan::scan(reader, &range, &read, bytes_max)?;
-                Ok((pairs, before - reader.steps_left()))
-            },
-        );
+        let pairs = self.compute(&snapshot, ReadClass::Scan, target, move |reader| {
+            let before = reader.steps_left();
+            let pairs = scan::scan(reader, &range, &read, bytes_max)?;
+            Ok((pairs, before - reader.steps_left()))
+        });
         let (pairs, steps) = pairs.await?;
         // A scan reads one record ahead.
         self.host
@@ -302,16 +297,10 @@ impl TxnService {
             .await?;
         let (bytes_max, grants) = (self.options.max_response_bytes, target.grants.clone());
         let within = target.readable().unwrap_or_else(KeyRanges::all);
-        let locks = self.compute(
-            &snapshot,
-            ReadClass::Scan,
-            target.deadline(),
-            move |reader| {
-                let is_shown =
-                    |lock: &LockInfo| grants.as_ref().is_none_or(|of| !is_hidden(of, lock));
-                scan_lock::scan_lock(reader, &request, (&within, &is_shown), bytes_max)
-            },
-        );
+        let locks = self.compute(&snapshot, ReadClass::Scan, target, move |reader| {
+            let is_shown = |lock: &LockInfo| grants.as_ref().is_none_or(|of| !is_hidden(of, lock));
+            scan_lock::scan_lock(reader, &request, (&within, &is_shown), bytes_max)
+        });
         Ok(ScanLockResponse {
             locks: locks.await?,
             ..ScanLockResponse::default()
@@ -330,7 +319,7 @@ impl TxnService {
                 .await?;
             let (snapshot, keys) = (self.snapshot(&target).await?, Arc::new([request.key]));
             check_in_region(&snapshot.store.region, &*keys)?;
-            self.compute(&snapshot, ReadClass::Batch, deadline, move |reader| {
+            self.compute(&snapshot, ReadClass::Batch, &target, move |reader| {
                 inspect::by_key(reader, &keys[0])
             })
             .await
@@ -350,7 +339,7 @@ impl TxnService {
                 .admit(request.context.unwrap_or_default(), deadline)
                 .await?;
             let (snapshot, start_ts) = (self.snapshot(&target).await?, Timestamp(request.start_ts));
-            self.compute(&snapshot, ReadClass::Scan, deadline, move |reader| {
+            self.compute(&snapshot, ReadClass::Scan, &target, move |reader| {
                 let key = inspect::find_key(reader, start_ts)?;
                 key.map(|key| inspect::by_key(reader, &key).map(|info| (key, info)))
                     .transpose()

@@ -22,7 +22,7 @@ use super::{Target, TxnService};
 use crate::concurrency::{Entered, Latch, Scope};
 use crate::error::{Error, Result};
 use crate::host::Wait;
-use crate::mvcc::{Api, Batch, Growth, Reader};
+use crate::mvcc::{Batch, Growth, Reader};
 use crate::timestamp::SafePoints;
 
 /// A command with at most this many keys is first tried on the calling thread. The limit is low,
@@ -39,7 +39,6 @@ const LATCHED_KEYS_MAX: usize = 1024;
 #[derive(Clone)]
 pub(crate) struct Snapshot {
     pub store: RegionSnapshot,
-    pub api: Api,
     /// The safe points, which are read after the snapshot is taken. This order guarantees that the
     /// snapshot still contains every version that is visible at the GC safe point.
     pub safe: SafePoints,
@@ -64,21 +63,20 @@ fn stopping() -> Error {
 }
 
 impl TxnService {
-    /// Takes a linearizable snapshot, without first synchronizing with region 1.
-    pub(crate) async fn store_snapshot(&self, target: &Target) -> Result<RegionSnapshot> {
-        self.request_snapshot(target, false).await
-    }
-
-    /// Takes a tentative snapshot, without first synchronizing with region 1.
-    pub(crate) async fn unconfirmed_snapshot(&self, target: &Target) -> Result<Snapshot> {
+    /// Takes a snapshot, without first synchronizing with region 1.
+    pub(crate) async fn unsynced_snapshot(
+        &self,
+        target: &Target,
+        is_tentative: bool,
+    ) -> Result<Snapshot> {
         Ok(Snapshot {
-            store: self.request_snapshot(target, true).await?,
-            api: target.api,
+            store: self.request_snapshot(target, is_tentative).await?,
             safe: self.safe_points(),
         })
     }
 
-    async fn request_snapshot(
+    /// Asks the store for a snapshot, which is linearizable unless it is tentative.
+    pub(super) async fn request_snapshot(
         &self,
         target: &Target,
         is_tentative: bool,
@@ -108,11 +106,7 @@ impl TxnService {
             )
             .await?;
         let safe = self.sync_leader(target, &store).await?;
-        Ok(Snapshot {
-            store,
-            api: target.api,
-            safe,
-        })
+        Ok(Snapshot { store, safe })
     }
 
     /// Latches the whole region, and then takes a linearizable snapshot.
@@ -178,7 +172,7 @@ impl TxnService {
         drop(latched);
         // Planted fault: responds from a tentative snapshot.
         if planted!(TentativeSnapshotTrusted)
-            || Box::pin(self.store_snapshot(target)).await?.term == term
+            || Box::pin(self.request_snapshot(target, false)).await?.term == term
         {
             return Ok(());
         }
@@ -192,10 +186,10 @@ impl TxnService {
         &self,
         snapshot: &Snapshot,
         class: ReadClass,
-        deadline: std::time::Duration,
+        target: &Target,
         command: impl Fn(&Reader<'_>) -> Result<T> + Send + 'static,
     ) -> Result<T> {
-        let (store, api) = (&snapshot.store, snapshot.api);
+        let (store, api) = (&snapshot.store, target.api);
         if class == ReadClass::Point {
             match command(&Reader::new(
                 &Cached(&*store.view),
@@ -216,7 +210,7 @@ impl TxnService {
         };
         self.host.run_read(class, Box::new(job))?;
         let result = self
-            .waiting(Wait::Read, pin!(self.within(deadline, result)))
+            .waiting(Wait::Read, pin!(self.within(target.deadline(), result)))
             .await
             .ok_or(StoreError::DeadlineExceeded)?;
         result.map_err(|_| stopping())?
@@ -235,7 +229,7 @@ impl TxnService {
             .await?;
         let (class, safe) = (class_of(keys.len()), latched.snapshot.safe);
         let computed = self
-            .compute(&latched.snapshot, class, target.deadline(), move |reader| {
+            .compute(&latched.snapshot, class, target, move |reader| {
                 command(reader, &keys, safe)
             })
             .await;

@@ -264,7 +264,7 @@ impl TxnService {
             }
             // Keep polling the sync request during the leadership check, because other callers may
             // be waiting for that request.
-            match select(&mut sync, pin!(self.store_snapshot(target))).await {
+            match select(&mut sync, pin!(self.request_snapshot(target, false))).await {
                 Either::Left((Ok(()), _)) => return Ok(()),
                 Either::Left((failure, check)) => return check.await.and(failure),
                 Either::Right((checked, _)) => drop(checked?),

@@ -129,7 +129,7 @@ impl TxnService {
         let staged = self.compute(
             &latched.snapshot,
             class_of(keys.len()),
-            target.deadline(),
+            target,
             move |reader| prewrite::check(reader, &checked, safe, now_ms),
         );
         match staged.await {
