@@ -12,7 +12,6 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use strata_planted_faults::planted;
 use strata_raftstore::{ReadClass, SYSTEM_REGION_ID};
 
-use super::STEP_TIME;
 use super::tenures::Tenures;
 use crate::command::expire::{Piece, survey};
 use crate::error::Result;
@@ -91,7 +90,7 @@ impl TxnService {
     /// Deletes one batch of a region's keys, and returns whether to continue at once. After a
     /// failure, the next tick tries again.
     async fn run_job(&self, index @ (region_id, api): (u64, Api)) -> bool {
-        let target = Target::local(region_id, api, self.host.now() + STEP_TIME);
+        let target = self.step_target(region_id, api);
         if index == CLOCK {
             let _ = self.sync(target.deadline()).await;
             return false;

@@ -34,7 +34,7 @@ use parking_lot::Mutex;
 use strata_planted_faults::planted;
 use strata_proto::stratapb::GcReport;
 use strata_proto::stratapb::coordinate_request::Body;
-use strata_raftstore::ReadClass;
+use strata_raftstore::{ReadClass, RequestHeader};
 
 pub(crate) use live::LiveTransactions;
 pub(crate) use locked_regions::LockedRegions;
@@ -46,8 +46,8 @@ use crate::command::collect::{Pass, collect};
 use crate::coordinator::Coverage;
 use crate::error::Result;
 use crate::host::LedRegions;
-use crate::mvcc::Api;
-use crate::service::{Target, TxnService};
+use crate::mvcc::{Api, ReadAt};
+use crate::service::{Call, Target, TxnService};
 use crate::timestamp::Timestamp;
 
 /// Timeout for one step of GC: a report, a batch of lock resolution, or a batch of deletions.
@@ -217,7 +217,7 @@ impl TxnService {
     ) -> Result<Option<Timestamp>> {
         let mut pass = Pass::default();
         while !pass.is_done {
-            let target = Target::local(region_id, api, self.host.now() + STEP_TIME);
+            let target = self.step_target(region_id, api);
             let snapshot = self.snapshot(&target).await?;
             assert!(
                 safe_point <= snapshot.safe.gc || planted!(CollectedBeforeRoundEnds),
@@ -243,5 +243,21 @@ impl TxnService {
             }
         }
         Ok(pass.oldest_kept)
+    }
+
+    /// Returns the target of one step of background work in a region that this store leads.
+    fn step_target(&self, region_id: u64, api: Api) -> Target {
+        Target {
+            header: RequestHeader {
+                region_id,
+                deadline: self.host.now() + STEP_TIME,
+                ..RequestHeader::default()
+            },
+            api,
+            call: Call::Unary,
+            grants: None,
+            may_use_reserve: false,
+            read: ReadAt::default(),
+        }
     }
 }

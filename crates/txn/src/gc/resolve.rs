@@ -9,11 +9,10 @@ use strata_keys::ends_before;
 use strata_planted_faults::planted;
 use strata_raftstore::ReadClass;
 
-use super::STEP_TIME;
 use crate::command::resolve_lock::find;
 use crate::error::{Result, locked};
 use crate::mvcc::Api;
-use crate::service::{Target, TxnService, groups};
+use crate::service::{TxnService, groups};
 use crate::timestamp::Timestamp;
 
 impl TxnService {
@@ -24,7 +23,7 @@ impl TxnService {
         region_id: u64,
         safe_point: Timestamp,
     ) -> Result<(Bytes, Bytes)> {
-        let target = |api| Target::local(region_id, api, self.host.now() + STEP_TIME);
+        let target = |api| self.step_target(region_id, api);
         // Latch the whole region as a barrier. Commands that were checked against an earlier safe
         // point may still be writing locks. They hold their latches until those locks are applied,
         // so the barrier waits for them.

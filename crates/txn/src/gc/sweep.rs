@@ -18,7 +18,6 @@ use strata_proto::kvrpcpb::LockInfo;
 use strata_proto::stratapb::OldLock;
 use strata_raftstore::ReadClass;
 
-use super::STEP_TIME;
 use super::tenures::Tenures;
 use crate::command::resolve_lock::{Found, find};
 use crate::error::Result;
@@ -111,7 +110,7 @@ impl TxnService {
     ) -> Result<()> {
         let mut current_ts = Timestamp::ZERO;
         for api in Api::ALL {
-            let target = || Target::local(region_id, api, self.host.now() + STEP_TIME);
+            let target = || self.step_target(region_id, api);
             let mut next = Some(Bytes::new());
             while let Some(start) = next {
                 let mut found = self.find_locks(&target(), start).await?;

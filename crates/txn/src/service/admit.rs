@@ -57,22 +57,6 @@ pub(crate) struct Target {
 }
 
 impl Target {
-    /// Creates a target for this store's own work. The target matches the region at any epoch.
-    pub(crate) fn local(region_id: u64, api: Api, deadline: Duration) -> Self {
-        Target {
-            header: RequestHeader {
-                region_id,
-                deadline,
-                ..RequestHeader::default()
-            },
-            api,
-            call: Call::Unary,
-            grants: None,
-            may_use_reserve: false,
-            read: ReadAt::default(),
-        }
-    }
-
     pub(super) fn may_read(&self, key: &[u8]) -> bool {
         (self.grants.as_ref()).is_none_or(|grants| grants.readable.contains(key))
     }
