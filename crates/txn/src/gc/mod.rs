@@ -17,7 +17,6 @@
 
 mod expiry;
 mod live;
-mod locked_regions;
 mod options;
 mod pace;
 mod resolve;
@@ -37,7 +36,6 @@ use strata_proto::stratapb::coordinate_request::Body;
 use strata_raftstore::{ReadClass, RequestHeader};
 
 pub(crate) use live::LiveTransactions;
-pub(crate) use locked_regions::LockedRegions;
 pub use options::GcOptions;
 use pace::{Pace, Rests};
 pub(crate) use timers::Timers;

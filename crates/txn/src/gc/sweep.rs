@@ -81,7 +81,7 @@ impl TxnService {
         loop {
             let next = self.host.now() + self.options.gc.sweep_interval();
             self.host.sleep_until(next).await;
-            let locked = std::mem::take(&mut *self.locked_regions.0.lock());
+            let locked = std::mem::take(&mut *self.locked_regions.lock());
             regions.update(self.host.cluster().led_regions(), locked);
             let (due, unresolved) = (std::mem::take(&mut regions.due), &Unresolved::default());
             let searches = stream::iter(due).map(|(region_id, seen)| async move {

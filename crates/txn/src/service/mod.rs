@@ -31,6 +31,7 @@ mod time;
 mod wire;
 mod writes;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
@@ -51,7 +52,7 @@ pub use wire::{Refused, call_name, context_of, denial};
 use crate::command::changes::Pushes;
 use crate::concurrency::{Claims, Demands, InFlight, Latches, Waiters};
 use crate::error::{Error, Result};
-use crate::gc::{GcOptions, LiveTransactions, LockedRegions, Timers};
+use crate::gc::{GcOptions, LiveTransactions, Timers};
 use crate::host::{Host, Request, Response};
 use crate::metrics::TxnMetrics;
 use crate::timestamp::SafePoints;
@@ -80,7 +81,9 @@ pub struct TxnService {
     pub(crate) metrics: TxnMetrics,
     pub(crate) synced: Arc<Synced>,
     pub(crate) live: LiveTransactions,
-    pub(crate) locked_regions: LockedRegions,
+    /// The regions in which this store has written a lock since the last sweep, which skips the
+    /// others. A region is added after its lock is applied, so that the sweep sees the lock.
+    pub(crate) locked_regions: Arc<Mutex<BTreeSet<u64>>>,
     pub(crate) timers: Timers,
     pub(crate) uptime: Mutex<Uptime>,
     /// What the last sweep has found.
@@ -106,7 +109,7 @@ impl TxnService {
             metrics: TxnMetrics::default(),
             synced: Arc::default(),
             live: LiveTransactions::default(),
-            locked_regions: LockedRegions::default(),
+            locked_regions: Arc::default(),
             timers: Timers::default(),
             uptime: Mutex::default(),
             old_locks: Mutex::default(),

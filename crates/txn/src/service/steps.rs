@@ -310,7 +310,7 @@ impl TxnService {
                 timers.note((region_id, api), expiring);
             }
             if let Some(regions) = locked_regions {
-                regions.note(region_id);
+                regions.lock().insert(region_id);
             }
             if let Some(ts) = oldest_write_ts {
                 synced.note_record(region_id, ts);
