@@ -94,25 +94,16 @@ impl Waiters {
     /// waits. Returns whether any request was cancelled.
     pub(crate) fn cancel(&self, start_ts: Timestamp, matches: impl Fn(&Wanted) -> bool) -> bool {
         let mut table = self.0.lock();
-        let own = table
-            .requests
-            .range((start_ts.0, 0)..=(start_ts.0, u64::MAX));
-        let ids: Vec<_> = own
-            .filter(|(_, wanted)| matches(wanted))
-            .map(|(id, _)| *id)
-            .collect();
-        for &(txn, number) in &ids {
-            let wanted = table
-                .requests
-                .remove(&(txn, number))
-                .expect("it was just found");
+        let own = (start_ts.0, 0)..=(start_ts.0, u64::MAX);
+        let cancelled = Vec::from_iter(table.requests.extract_if(own, |_, wanted| matches(wanted)));
+        for ((txn, number), wanted) in &cancelled {
             for key in wanted.keys.iter() {
                 table
                     .waiters
-                    .remove(&(wanted.api, key.clone(), txn, number));
+                    .remove(&(wanted.api, key.clone(), *txn, *number));
             }
         }
-        !ids.is_empty()
+        !cancelled.is_empty()
     }
 
     /// Queues a waiter. Returns `None` if too many are waiting or the request is cancelled.
@@ -150,15 +141,10 @@ impl Waiters {
             if table.waiters.is_empty() {
                 break;
             }
-            let queue = table
-                .waiters
-                .range((api, key.clone(), 0, 0)..=(api, key.clone(), u64::MAX, u64::MAX));
-            let places: Vec<Place> = queue.map(|(place, _)| place.clone()).collect();
-            let woken = places
-                .iter()
-                .filter_map(|place| table.waiters.remove(place));
+            let queue = (api, key.clone(), 0, 0)..=(api, key.clone(), u64::MAX, u64::MAX);
+            let woken = table.waiters.extract_if(queue, |_, _| true);
             turns.push(Turn {
-                later: woken.map(|waiter| waiter.wake).collect(),
+                later: woken.map(|(_, waiter)| waiter.wake).collect(),
                 is_promised: false,
             });
         }
