@@ -216,3 +216,26 @@ pub(crate) fn lock_not_found(key: &Bytes, start_ts: Timestamp) -> KeyError {
         ..KeyError::default()
     }
 }
+
+/// Returns the write conflict of a transaction that must not wait for `lock`. The transaction is
+/// given by its start timestamp, its primary key and its `for_update_ts`. `remark` ends the message.
+pub(crate) fn held_conflict(
+    (start_ts, primary, for_update_ts): (u64, Bytes, u64),
+    lock: &LockInfo,
+    remark: &str,
+) -> KeyError {
+    let reason = match for_update_ts {
+        0 => Reason::Optimistic,
+        _ => Reason::PessimisticRetry,
+    };
+    let conflict = WriteConflict {
+        start_ts,
+        conflict_ts: lock.lock_version,
+        key: lock.key.clone(),
+        primary,
+        conflict_commit_ts: 0,
+        reason: reason.into(),
+    };
+    let cause = format!("transaction {} holds it{remark}", lock.lock_version);
+    retryable_conflict(conflict, &cause)
+}

@@ -26,12 +26,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use strata_access::Grants;
 use strata_proto::PERMISSION_DENIED;
-use strata_proto::kvrpcpb::write_conflict::Reason;
-use strata_proto::kvrpcpb::{Action, CheckTxnStatusRequest, KeyError, LockInfo, WriteConflict};
+use strata_proto::kvrpcpb::{Action, CheckTxnStatusRequest, KeyError, LockInfo};
 
 use super::wire::{context_mut, context_of, is_read};
 use super::{Call, Target, TxnService, groups};
-use crate::error::{Error, Refusal, Result, retryable_conflict};
+use crate::error::{Error, Refusal, Result, held_conflict};
 use crate::host::{Request, Response};
 use crate::mvcc::Reader;
 use crate::timestamp::Timestamp;
@@ -80,16 +79,16 @@ impl TxnService {
                     }
                 }
             } else if !is_read(&request) {
-                let conflict = conflict_of(&request);
+                let writer = writer_of(&request);
                 let mut result = attempt(request).await;
                 let locks = hidden_locks(&grants, &mut result);
-                let Some(conflict) = conflict.filter(|_| !locks.is_empty()) else {
+                let Some(writer) = writer.filter(|_| !locks.is_empty()) else {
                     return result;
                 };
                 let alive = self.settle_hidden(&own_target().await?, locks).await?;
                 return Err(alive.first().map_or_else(
                     || Error::unavailable("a lock was resolved: try again"),
-                    |lock| conflict_with(conflict, lock),
+                    |lock| held_conflict(writer, lock, "").into(),
                 ));
             }
             let mut pause = PAUSE_MIN;
@@ -202,34 +201,16 @@ pub(super) fn check_commit(
     Ok(())
 }
 
-/// Prepares a write conflict error with the fields that are known from the request. Returns `None`
-/// if the request does not acquire locks.
-fn conflict_of(request: &Request) -> Option<WriteConflict> {
-    let (start_ts, primary, for_update_ts) = match request {
-        Request::Prewrite(of) => (of.start_version, &of.primary_lock, of.for_update_ts),
-        Request::PessimisticLock(of) => (of.start_version, &of.primary_lock, of.for_update_ts),
+/// Returns the start timestamp, the primary key and the `for_update_ts` of a request that writes
+/// locks.
+fn writer_of(request: &Request) -> Option<(u64, Bytes, u64)> {
+    Some(match request {
+        Request::Prewrite(of) => (of.start_version, of.primary_lock.clone(), of.for_update_ts),
+        Request::PessimisticLock(of) => {
+            (of.start_version, of.primary_lock.clone(), of.for_update_ts)
+        }
         _ => return None,
-    };
-    let reason = match Timestamp(for_update_ts) {
-        Timestamp::ZERO => Reason::Optimistic,
-        _ => Reason::PessimisticRetry,
-    };
-    Some(WriteConflict {
-        start_ts,
-        primary: primary.clone(),
-        reason: reason.into(),
-        ..WriteConflict::default()
     })
-}
-
-fn conflict_with(conflict: WriteConflict, lock: &LockInfo) -> Error {
-    let conflict = WriteConflict {
-        conflict_ts: lock.lock_version,
-        key: lock.key.clone(),
-        ..conflict
-    };
-    let cause = format!("transaction {} holds it", lock.lock_version);
-    retryable_conflict(conflict, &cause).into()
 }
 
 /// Returns the key errors in a result. They are normally in `Error::Keys`, but a read may also

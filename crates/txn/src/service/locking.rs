@@ -34,7 +34,7 @@ use super::{Call, Target, TxnService};
 use crate::command::pessimistic_lock::pessimistic_lock;
 use crate::concurrency::{HEAD_START, Ticket, Turn, Wanted};
 use crate::coordinator::LOCK_WAIT_MAX;
-use crate::error::{Error, Result, locked, retryable_conflict};
+use crate::error::{Error, Result, held_conflict, locked, retryable_conflict};
 use crate::host::Wait;
 use crate::timestamp::Timestamp;
 
@@ -446,22 +446,12 @@ impl TxnService {
         if self.detect_deadlock(entry, until).await.is_ok() {
             return errors;
         }
-        let conflict = WriteConflict {
-            start_ts: request.start_version,
-            conflict_ts: lock.lock_version,
-            key: lock.key.clone(),
-            primary: request.primary_lock.clone(),
-            conflict_commit_ts: 0,
-            reason: match request.for_update_ts {
-                0 => Reason::Optimistic.into(),
-                _ => Reason::PessimisticRetry.into(),
-            },
-        };
-        let cause = format!(
-            "transaction {} holds it, and waiting would deadlock",
-            lock.lock_version
+        let writer = (
+            request.start_version,
+            request.primary_lock.clone(),
+            request.for_update_ts,
         );
-        vec![retryable_conflict(conflict, &cause)]
+        vec![held_conflict(writer, lock, ", and waiting would deadlock")]
     }
 
     /// Notifies region 1 that a wait has ended. Call this before responding to the client.
