@@ -28,7 +28,7 @@ use strata_access::Grants;
 use strata_proto::PERMISSION_DENIED;
 use strata_proto::kvrpcpb::{Action, CheckTxnStatusRequest, KeyError, LockInfo};
 
-use super::wire::{context_mut, context_of, is_read};
+use super::wire::{context_of, is_read};
 use super::{Call, Target, TxnService, groups};
 use crate::error::{Error, Refusal, Result, held_conflict};
 use crate::host::{Request, Response};
@@ -138,10 +138,10 @@ impl TxnService {
     /// Pushes the `min_commit_ts` of each live transaction past the read's timestamp, so that the
     /// read can ignore the transaction's locks. Returns whether every push succeeded.
     async fn push(&self, target: &Target, alive: &[LockInfo], read: &mut Request) -> Result<bool> {
-        let caller_start_ts = match read {
-            Request::Get(get) => get.version,
-            Request::BatchGet(get) => get.version,
-            Request::Scan(scan) => scan.version,
+        let (caller_start_ts, context) = match read {
+            Request::Get(get) => (get.version, &mut get.context),
+            Request::BatchGet(get) => (get.version, &mut get.context),
+            Request::Scan(scan) => (scan.version, &mut scan.context),
             _ => return Ok(alive.is_empty()),
         };
         if is_future(caller_start_ts, self.synced.newest_ts()) {
@@ -151,7 +151,8 @@ impl TxnService {
             if !self.push_past(target, lock, caller_start_ts).await? {
                 return Ok(false);
             }
-            context_mut(read).resolved_locks.push(lock.lock_version);
+            let context = context.get_or_insert_default();
+            context.resolved_locks.push(lock.lock_version);
         }
         Ok(true)
     }

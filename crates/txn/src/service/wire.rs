@@ -124,12 +124,6 @@ macro_rules! commands {
             }
         }
 
-        pub(super) fn context_mut(request: &mut Request) -> &mut Context {
-            match request {
-                $(Request::$command(request) => request.context.get_or_insert_default(),)*
-                other => panic!("{other:?} is not a transactional command"),
-            }
-        }
 
         // The macro always adds `..Default::default()`, which is redundant for a response whose
         // fields are all set explicitly.
