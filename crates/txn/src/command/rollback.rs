@@ -59,11 +59,8 @@ pub(crate) fn cleanup(
     if !lock.is_expired(current_ts) {
         return Err(locked(lock.into_info(key.clone())).into());
     }
-    let mut guard = Guard::new(reader, std::slice::from_ref(key));
-    if planted!(RollbackTrustsCaller) || guard.allows(key, &lock, Resolution::Rollback)? {
-        rollback_lock(reader, &mut batch, key, &lock, safe)?;
-    }
-    Ok((guard.finish(batch)?, None))
+    let keys = std::slice::from_ref(key);
+    Ok((rollback(reader, keys, start_ts, safe)?, None))
 }
 
 pub(crate) fn rollback_lock(
