@@ -125,8 +125,6 @@ impl TxnService {
         target: &Target,
         mut locks: Vec<LockInfo>,
     ) -> Result<Vec<LockInfo>> {
-        locks.sort_unstable_by(|a, b| a.key.cmp(&b.key));
-        locks.dedup_by(|a, b| a.key == b.key);
         let (current_ts, mut alive) = (self.current_ts(target).await?, Vec::new());
         for group in groups(&mut locks) {
             let outcome = self.settle(group, current_ts, &|| target.clone()).await?;

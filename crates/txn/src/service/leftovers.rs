@@ -73,8 +73,6 @@ impl TxnService {
     /// Resolves those of `locks` whose transactions have ended. After a failure, a lock stays for the
     /// client to resolve.
     pub(super) async fn resolve_leftovers(&self, target: &Target, mut locks: Vec<LockInfo>) {
-        locks.sort_unstable_by(|a, b| a.key.cmp(&b.key));
-        locks.dedup_by(|a, b| a.key == b.key);
         let mut target = target.clone();
         target.header.deadline = self.halfway(target.deadline(), RESOLVE_TIME);
         for group in groups(&mut locks) {

@@ -40,12 +40,14 @@ use crate::timestamp::{SafePoints, Timestamp};
 /// Timeout for one call to a leader, including retries.
 const CALL_TIME: Duration = Duration::from_secs(5);
 
-/// Divides locks into groups, so that one status check decides all locks of a group. `locks` must
-/// be in key order.
-pub(crate) fn groups(locks: &mut [LockInfo]) -> impl Iterator<Item = &[LockInfo]> {
+/// Divides locks into groups, so that one status check decides all locks of a group. Each group
+/// is in key order, and no key is repeated.
+pub(crate) fn groups(locks: &mut Vec<LockInfo>) -> impl Iterator<Item = &[LockInfo]> {
     fn group_of(lock: &LockInfo) -> (u64, bool, &Bytes) {
         (lock.lock_version, is_pessimistic(lock), &lock.primary_lock)
     }
+    locks.sort_unstable_by(|a, b| a.key.cmp(&b.key));
+    locks.dedup_by(|a, b| a.key == b.key);
     locks.sort_by(|a, b| group_of(a).cmp(&group_of(b)));
     locks.chunk_by(|a, b| group_of(a) == group_of(b))
 }
