@@ -7,7 +7,7 @@ use strata_proto::kvrpcpb::{MvccInfo, MvccLock, MvccValue, MvccWrite, Op};
 use strata_storage::Direction;
 
 use crate::error::Result;
-use crate::mvcc::{Reader, Write, WriteKind, user_key};
+use crate::mvcc::{Reader, Write, WriteKind, stop_if, user_key};
 use crate::timestamp::Timestamp;
 
 /// Maximum number of write records in a response. The newest are returned.
@@ -50,11 +50,7 @@ pub(crate) fn by_key(reader: &Reader<'_>, key: &[u8]) -> Result<MvccInfo> {
                 short_value: write.short_value.unwrap_or_default(),
                 has_overlapped_rollback: write.has_overlapped_rollback,
             });
-            if info.writes.len() < WRITES_MAX {
-                Continue(())
-            } else {
-                Break(())
-            }
+            stop_if(info.writes.len() >= WRITES_MAX)
         },
     )?;
     let mut bytes = 0;
@@ -80,11 +76,7 @@ pub(crate) fn find_key(reader: &Reader<'_>, start_ts: Timestamp) -> Result<Optio
         found = lock
             .is_ok_and(|lock| lock.start_ts == start_ts)
             .then_some(key);
-        Ok(if found.is_some() {
-            Break(())
-        } else {
-            Continue(())
-        })
+        Ok(stop_if(found.is_some()))
     })?;
     if found.is_none() {
         reader.writes(&span, Direction::Forward, |prefix, _, stored| {

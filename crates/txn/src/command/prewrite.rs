@@ -15,8 +15,6 @@
 //!   result. The response therefore carries exactly the highest `min_commit_ts` of the request's
 //!   locks.
 
-use std::ops::ControlFlow::{Break, Continue};
-
 use bytes::Bytes;
 use prost::Message;
 use strata_planted_faults::planted;
@@ -30,6 +28,7 @@ use strata_proto::kvrpcpb::{
 use crate::error::{Error, Result, already_exists, locked, shown, write_conflict};
 use crate::mvcc::{
     Api, Batch, Growth, History, Lock, Reader, SHORT_VALUE_BYTES_MAX, TxnStatus, Write, WriteKind,
+    stop_if,
 };
 use crate::timestamp::{SafePoints, Timestamp};
 
@@ -374,7 +373,7 @@ impl KeyCheck<'_> {
         let since = (commit_ts.previous(), start_ts.next());
         reader.versions(&self.mutation.key, since, |_, earlier| {
             is_unseen = earlier.kind != WriteKind::Rollback;
-            if is_unseen { Break(()) } else { Continue(()) }
+            stop_if(is_unseen)
         })?;
         Ok(!is_unseen && write.expires_at_ms <= start_ts.physical_ms())
     }

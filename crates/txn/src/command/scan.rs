@@ -1,6 +1,6 @@
 //! KvScan: the values of a range at a timestamp, in either direction.
 
-use std::ops::ControlFlow::{Break, Continue};
+use std::ops::ControlFlow::Continue;
 
 use bytes::Bytes;
 use prost::Message;
@@ -11,7 +11,7 @@ use strata_storage::Direction;
 use super::ResponseSize;
 use super::get::locked_pair;
 use crate::error::Result;
-use crate::mvcc::{ReadAt, Reader, Span, Visibility, is_hidden, scan_versions};
+use crate::mvcc::{ReadAt, Reader, Span, Visibility, is_hidden, scan_versions, stop_if};
 
 /// The keys in `[start, end)`; an empty `end` is unbounded.
 pub(crate) struct Scan {
@@ -71,11 +71,7 @@ fn scan_span(
     let mut add = |pairs: &mut Vec<KvPair>, pair: KvPair| {
         size.add(pair.encoded_len())?;
         pairs.push(pair);
-        Ok(if pairs.len() < limit {
-            Continue(())
-        } else {
-            Break(())
-        })
+        Ok(stop_if(pairs.len() >= limit))
     };
     let mut values = Vec::new();
     scan_versions(

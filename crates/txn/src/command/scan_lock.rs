@@ -1,8 +1,6 @@
 //! KvScanLock: lists the locks in a range, for transactions that started at or before
 //! `max_version`.
 
-use std::ops::ControlFlow::{Break, Continue};
-
 use prost::Message;
 use strata_proto::kvrpcpb::{LockInfo, ScanLockRequest};
 use strata_raftstore::KeyRanges;
@@ -10,7 +8,7 @@ use strata_storage::Direction;
 
 use super::ResponseSize;
 use crate::error::Result;
-use crate::mvcc::Reader;
+use crate::mvcc::{Reader, stop_if};
 
 /// Returns locks in key order, up to the request's limit. Locks that lie outside `within` or that
 /// `is_shown` rejects are skipped, and do not count towards the limit.
@@ -29,11 +27,7 @@ pub(crate) fn scan_lock(
                 size.add(info.encoded_len())?;
                 locks.push(info);
             }
-            Ok(if is_full(&locks) {
-                Break(())
-            } else {
-                Continue(())
-            })
+            Ok(stop_if(is_full(&locks)))
         })?;
         if is_full(&locks) {
             break;

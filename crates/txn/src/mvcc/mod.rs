@@ -19,7 +19,7 @@ mod write;
 
 pub(crate) use batch::{Batch, Growth};
 pub(crate) use lock::{Lock, ReadAt, Visibility, is_expired};
-pub(crate) use reader::{History, Reader, TxnStatus, split_timestamp, user_key};
+pub(crate) use reader::{History, Reader, TxnStatus, split_timestamp, stop_if, user_key};
 pub(crate) use scanner::scan_versions;
 pub(crate) use span::Span;
 pub(crate) use write::{Write, WriteKind};

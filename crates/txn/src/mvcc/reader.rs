@@ -236,11 +236,7 @@ impl<'a> Reader<'a> {
                 from = write
                     .last_change_ts
                     .filter(|last| is_long_run && *last < commit_ts);
-                if from.is_some() {
-                    Break(())
-                } else {
-                    Continue(())
-                }
+                stop_if(from.is_some())
             })?;
         }
         Ok(found)
@@ -260,7 +256,7 @@ impl<'a> Reader<'a> {
                 let pointer = write.pointer().filter(|last| *last < ts);
                 visit(ts, write)?;
                 from = pointer;
-                from.map_or(Continue(()), |_| Break(()))
+                stop_if(from.is_some())
             })?;
         }
         Ok(())
@@ -422,4 +418,9 @@ pub(crate) fn user_key(engine_key: &[u8]) -> Result<Bytes> {
         Some(key) => Ok(key.into()),
         None => Err(Error::corrupt("engine key", engine_key)),
     }
+}
+
+/// Tells a scan to stop if `is_done`, and otherwise to continue.
+pub(crate) fn stop_if(is_done: bool) -> ControlFlow<()> {
+    if is_done { Break(()) } else { Continue(()) }
 }

@@ -5,13 +5,13 @@
 //! keys had many versions, a forward scan seeks directly to each of the next N keys, without
 //! stepping.
 
-use std::ops::ControlFlow::{self, Break, Continue};
+use std::ops::ControlFlow::{self, Continue};
 
 use bytes::Bytes;
 use strata_storage::Direction;
 use strata_storage::keys::mvcc_key;
 
-use super::{Reader, Span, Write, WriteKind, user_key};
+use super::{Reader, Span, Write, WriteKind, stop_if, user_key};
 use crate::error::{Error, Result};
 use crate::timestamp::Timestamp;
 
@@ -75,11 +75,7 @@ pub(crate) fn scan_versions(
                 }
             }
             current.steps += 1;
-            Ok(if current.steps > STEPS_MAX {
-                Break(())
-            } else {
-                Continue(())
-            })
+            Ok(stop_if(current.steps > STEPS_MAX))
         })?;
         if flow.is_break() || current.steps <= STEPS_MAX {
             return finish(&current.prefix, current.found.take()).map(drop);
