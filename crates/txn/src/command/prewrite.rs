@@ -115,7 +115,7 @@ pub(crate) fn check(
             expected_for_update_ts: constraint.ok().map(|at| Timestamp(constraints[at].1)),
             is_rolled_back: status == TxnStatus::RolledBack,
             history,
-            now_ms: now_ms.max(read_ms(request)),
+            now_ms: now_ms.max(read_ts(request).physical_ms()),
         };
         match key.stage(reader, lock) {
             Ok(None) => {}
@@ -160,14 +160,15 @@ fn only_checks(request: &PrewriteRequest, mutation: &Mutation) -> bool {
     mutation.op() == Op::CheckNotExists && !(request.use_async_commit && request.max_commit_ts == 0)
 }
 
-/// Returns the time by which a transaction judges whether a key exists.
-fn read_ms(request: &PrewriteRequest) -> u64 {
-    Timestamp(request.start_version.max(request.for_update_ts)).physical_ms()
+/// Returns the latest timestamp at which the transaction has read.
+pub(crate) fn read_ts(request: &PrewriteRequest) -> Timestamp {
+    Timestamp(request.start_version.max(request.for_update_ts))
 }
 
 fn requested_floor(request: &PrewriteRequest) -> Timestamp {
-    let read_ts = Timestamp(request.start_version.max(request.for_update_ts));
-    read_ts.next().max(Timestamp(request.min_commit_ts))
+    read_ts(request)
+        .next()
+        .max(Timestamp(request.min_commit_ts))
 }
 
 /// Returns a mutation's pessimistic action, or `None` in an optimistic transaction. The number of
@@ -384,7 +385,8 @@ impl KeyCheck<'_> {
         change: Option<&(Timestamp, Write)>,
     ) -> Result<()> {
         let key = &self.mutation.key;
-        let exists = change.is_some_and(|(_, write)| write.is_live(read_ms(self.request)));
+        let exists =
+            change.is_some_and(|(_, write)| write.is_live(read_ts(self.request).physical_ms()));
         if exists && matches!(self.mutation.op(), Op::Insert | Op::CheckNotExists) {
             return Err(already_exists(key).into());
         }

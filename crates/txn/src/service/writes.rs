@@ -29,7 +29,7 @@ impl TxnService {
         }
         self.admit_marks(&mut request)?;
         let keys = self.check_prewrite(target, &request)?;
-        let read_ts = Timestamp(request.start_version.max(request.for_update_ts));
+        let read_ts = prewrite::read_ts(&request);
         self.check_not_future(target, read_ts.max(Timestamp(request.min_commit_ts)))
             .await?;
         self.yield_to_demands(target, &request).await;
