@@ -160,7 +160,8 @@ fn only_checks(request: &PrewriteRequest, mutation: &Mutation) -> bool {
     mutation.op() == Op::CheckNotExists && !(request.use_async_commit && request.max_commit_ts == 0)
 }
 
-/// Returns the latest timestamp at which the transaction has read.
+/// Returns the latest timestamp at which the transaction has read. It judges by this time whether
+/// a key exists.
 pub(crate) fn read_ts(request: &PrewriteRequest) -> Timestamp {
     Timestamp(request.start_version.max(request.for_update_ts))
 }

@@ -243,7 +243,8 @@ impl TxnService {
         Ok(pass.oldest_kept)
     }
 
-    /// Returns the target of one step of background work in a region that this store leads.
+    /// Returns the target of one step of background work in a region that this store leads. It
+    /// matches the region at any epoch.
     fn step_target(&self, region_id: u64, api: Api) -> Target {
         Target {
             header: RequestHeader {

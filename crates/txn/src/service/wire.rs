@@ -36,15 +36,6 @@ impl Refused {
         }
     }
 
-    /// Refuses a transactional command without executing it.
-    ///
-    /// # Panics
-    /// If the command is not transactional.
-    #[must_use]
-    pub fn new(request: &Request, refusal: Refusal) -> Self {
-        Refused::later(request)(refusal)
-    }
-
     /// Returns a function that refuses this command. The function can be called after the request
     /// has been consumed.
     ///
