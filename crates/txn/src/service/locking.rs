@@ -269,9 +269,7 @@ impl TxnService {
                         .await?
                 }
             };
-            self.metrics
-                .lock_wait_micros
-                .add(self.host.now().saturating_sub(since).as_micros() as u64);
+            self.count_wait(since);
             let Some(woken) = woken else {
                 self.metrics.lock_wait_timeouts.increment();
                 return Err(locked(lock).into());
@@ -348,8 +346,7 @@ impl TxnService {
         self.host.note_wait(Some(Wait::Lock));
         self.host.sleep_until(began + HEAD_START).await;
         self.host.note_wait(None);
-        let waited = self.host.now().saturating_sub(began);
-        self.metrics.lock_wait_micros.add(waited.as_micros() as u64);
+        self.count_wait(began);
     }
 
     /// Keeps a woken streamed request queued until it is the oldest one when the lock is released,
@@ -376,8 +373,7 @@ impl TxnService {
             let woken = self
                 .within(until.min(began + HEAD_START), &mut wait.woken)
                 .await;
-            let waited = self.host.now().saturating_sub(began);
-            self.metrics.lock_wait_micros.add(waited.as_micros() as u64);
+            self.count_wait(began);
             turn = woken?.ok();
         }
         turn
@@ -462,6 +458,12 @@ impl TxnService {
             let deadline = target.deadline().min(self.host.now() + END_WAIT_TIME);
             drop(self.host.coordinate(Body::EndWait(entry), deadline).await);
         }
+    }
+
+    /// Adds a wait for a lock, which ends now, to the metrics.
+    fn count_wait(&self, began: Duration) {
+        let waited = self.host.now().saturating_sub(began);
+        self.metrics.lock_wait_micros.add(waited.as_micros() as u64);
     }
 }
 
