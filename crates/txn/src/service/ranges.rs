@@ -12,6 +12,7 @@ use strata_proto::stratapb::coordinate_request::Body;
 use strata_raftstore::ReadClass;
 
 use super::admit::{check_commit_order, check_in_region};
+use super::settle::resolution_of;
 use super::{Target, TxnService};
 use crate::command::resolve_lock::{self, Resolution, Resolutions, Source};
 use crate::error::{Error, Refusal, Result};
@@ -43,13 +44,10 @@ impl TxnService {
         };
         let mut resolutions = Resolutions::new();
         for TxnInfo { txn, status } in &infos {
-            let (start_ts, commit_ts) = (Timestamp(*txn), Timestamp(*status));
-            let resolution = match commit_ts {
-                Timestamp::ZERO => Resolution::Rollback,
-                _ => check_commit_order(start_ts, commit_ts)
-                    .map(|()| Resolution::Commit(commit_ts))?,
-            };
-            resolutions.insert(start_ts, resolution);
+            if *status != 0 {
+                check_commit_order(Timestamp(*txn), Timestamp(*status))?;
+            }
+            resolutions.insert(Timestamp(*txn), resolution_of(*status));
         }
         let highest = infos.iter().map(|info| info.status).max().unwrap_or(0);
         self.check_not_future(target, Timestamp(highest)).await?;

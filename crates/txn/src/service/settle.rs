@@ -272,7 +272,7 @@ impl TxnService {
     }
 }
 
-fn resolution_of(commit_ts: u64) -> Resolution {
+pub(super) fn resolution_of(commit_ts: u64) -> Resolution {
     match commit_ts {
         0 => Resolution::Rollback,
         _ => Resolution::Commit(Timestamp(commit_ts)),
