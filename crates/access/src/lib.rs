@@ -33,7 +33,7 @@ pub use permissions::{Denied, Grants, Permissions};
 pub use policy::{
     DEFAULT_KEYSPACE, KEYSPACE_ID_MAX, PREFIX_BYTES_MAX, check_keyspace_name, check_user_name,
     find_keyspace, find_user, keyspace_name, keyspace_ranges, keyspace_record, name_of, role_name,
-    user_name, uses_last_name, writable_prefixes,
+    shown, user_name, uses_last_name, writable_prefixes,
 };
 pub use quotas::{check_quotas, check_raw_quotas, toggle_quotas};
 pub use scopes::{listed_scopes, named_scope, scope_name, scope_ranges};

@@ -165,7 +165,8 @@ pub fn writable_prefixes(policy: &AccessPolicy) -> BTreeSet<(Bytes, Bytes)> {
 }
 
 /// Formats a key or prefix for a message.
-pub(crate) fn shown(key: &[u8]) -> String {
+#[must_use]
+pub fn shown(key: &[u8]) -> String {
     const BYTES_MAX: usize = 128;
     let rest = if key.len() > BYTES_MAX { "..." } else { "" };
     format!(

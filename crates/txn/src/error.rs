@@ -2,15 +2,13 @@
 //! errors.
 
 use bytes::Bytes;
+pub(crate) use strata_access::shown;
 use strata_proto::kvrpcpb::write_conflict::Reason;
 use strata_proto::kvrpcpb::{AlreadyExist, KeyError, LockInfo, TxnLockNotFound, WriteConflict};
 use strata_proto::refusal::TOO_OLD;
 use strata_storage::EngineError;
 
 use crate::timestamp::Timestamp;
-
-/// Maximum number of key bytes shown in a message.
-const SHOWN_KEY_BYTES: usize = 128;
 
 /// Why a call was not served. The call has had no effect, unless the store's error is
 /// `Undetermined`.
@@ -138,19 +136,6 @@ impl Error {
             other => Refusal::Abort(other.to_string()),
         }
     }
-}
-
-/// Formats a key for a message.
-pub(crate) fn shown(key: &[u8]) -> String {
-    let rest = if key.len() > SHOWN_KEY_BYTES {
-        "..."
-    } else {
-        ""
-    };
-    format!(
-        "\"{}{rest}\"",
-        key[..key.len().min(SHOWN_KEY_BYTES)].escape_ascii()
-    )
 }
 
 pub(crate) fn locked(lock: LockInfo) -> KeyError {
