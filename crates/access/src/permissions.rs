@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use strata_keys::split_keyspace;
+use strata_keys::{Mode, Space};
 use strata_proto::PERMISSION_DENIED;
 use strata_proto::keyspacepb::KeyspaceState;
 use strata_proto::kvrpcpb::KeyRange;
@@ -309,14 +309,10 @@ impl<'a> KeyChecks<'a> {
             let mut ranges = keyspace_ranges(id).into_iter();
             ranges.any(|(first, limit)| first <= *lower && lower < upper && *upper <= limit)
         };
-        match self.grants.and(self.keyspace_of(lower)) {
+        match self.grants.and(self.split(lower).0) {
             Some(id) if is_confined(id) => self.read([lower]),
             _ => Ok(()),
         }
-    }
-
-    fn keyspace_of(&self, key: &[u8]) -> Option<u32> {
-        self.split(key).0
     }
 
     fn inside<'k>(
@@ -355,8 +351,8 @@ impl<'a> KeyChecks<'a> {
 
     /// Returns the keyspace of a key, and the key as its application writes it.
     fn split<'k>(&self, key: &'k [u8]) -> (Option<u32>, &'k [u8]) {
-        let parts = split_keyspace(key).filter(|_| self.is_api_v2);
-        parts.map_or((None, key), |(id, rest)| (Some(id), rest))
+        // Raw and transactional keys have the same layout.
+        Space::new(Mode::Txn, self.is_api_v2).user_key(key)
     }
 
     /// Names the keyspace of a refused key, because a wrong one is the usual cause. Another user's
@@ -377,7 +373,7 @@ impl<'a> KeyChecks<'a> {
     }
 
     fn check_open(&self, key: &[u8]) -> Result<(), Denied> {
-        let id = self.keyspace_of(key);
+        let (id, _) = self.split(key);
         let closed = id.and_then(|id| closed_keyspace(&self.permissions.policy, id));
         closed.map_or(Ok(()), |keyspace| {
             let wording = match keyspace.state() {

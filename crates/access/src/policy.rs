@@ -39,10 +39,10 @@ pub fn check_user_name(name: &str) -> Result<(), String> {
 /// Returns the name of a keyspace, or else its ID.
 #[must_use]
 pub fn keyspace_name(policy: &AccessPolicy, id: u32) -> String {
-    match policy.keyspaces.binary_search_by_key(&id, |known| known.id) {
-        Ok(position) => policy.keyspaces[position].name.clone(),
-        Err(_) if id == 0 => DEFAULT_KEYSPACE.to_owned(),
-        Err(_) => id.to_string(),
+    match keyspace_record(policy, id) {
+        Some(keyspace) => keyspace.name.clone(),
+        None if id == 0 => DEFAULT_KEYSPACE.to_owned(),
+        None => id.to_string(),
     }
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use strata_keys::split_keyspace;
+use strata_keys::{Mode, Space};
 use strata_proto::keyspacepb::KeyspaceState;
 use strata_proto::stratapb::grant::Keys;
 use strata_proto::stratapb::{AccessPolicy, Role, ScopeReport, UsageReport, UsageScope};
@@ -24,13 +24,9 @@ pub fn scope_ranges(scope: &UsageScope) -> [(Bytes, Bytes); 2] {
 
 /// Returns whether a scope holds a key. A key of API v2 starts with its mode and keyspace.
 pub(crate) fn contains(scope: &UsageScope, is_api_v2: bool, key: &[u8]) -> bool {
-    match (scope.keyspace_id, split_keyspace(key)) {
-        (None, _) => !is_api_v2 && key.starts_with(&scope.prefix),
-        (Some(id), Some((found, rest))) => {
-            is_api_v2 && found == id && rest.starts_with(&scope.prefix)
-        }
-        (Some(_), None) => false,
-    }
+    // Raw and transactional keys have the same layout.
+    let (id, rest) = Space::new(Mode::Txn, is_api_v2).user_key(key);
+    id.is_some() == is_api_v2 && id == scope.keyspace_id && rest.starts_with(&scope.prefix)
 }
 
 /// Returns a row that has only a scope and the name of its keyspace.
