@@ -24,11 +24,6 @@ const TOKENS_MAX: usize = 100;
 /// What the policy stores instead of a secret.
 pub type TokenHash = [u8; SHA256_OUTPUT_LEN];
 
-fn sha256(text: &[u8]) -> TokenHash {
-    let hash = digest(&SHA256, text);
-    hash.as_ref().try_into().expect("the length of SHA-256")
-}
-
 /// Returns the secret of a new token.
 #[must_use]
 pub fn token_secret(random: [u8; 32]) -> String {
@@ -38,13 +33,14 @@ pub fn token_secret(random: [u8; 32]) -> String {
 /// Returns what a browser keeps instead of a secret.
 #[must_use]
 pub fn browser_key(secret: &[u8]) -> String {
-    hex::encode(sha256(secret))
+    hex::encode(digest(&SHA256, secret))
 }
 
 /// Returns the hash of the token with this browser key.
 #[must_use]
 pub fn browser_key_hash(key: &[u8]) -> TokenHash {
-    sha256(key)
+    let hash = digest(&SHA256, key);
+    hash.as_ref().try_into().expect("the length of SHA-256")
 }
 
 /// Returns the hash of the token with this secret.
