@@ -20,7 +20,7 @@ use strata_raftstore::TOKEN_LEVEL;
 
 use crate::policy::{
     DEFAULT_KEYSPACE, KEYSPACE_ID_MAX, PREFIX_BYTES_MAX, check_keyspace_name, check_user_name,
-    find_keyspace, name_of, role_name, shown, user_position, uses_last_name,
+    count_role, find_keyspace, name_of, role_name, shown, user_position, uses_last_name,
 };
 use crate::tokens::{add_token, revoke_token, token_id};
 
@@ -118,8 +118,7 @@ fn assert_invariants_kept(before: &AccessPolicy, after: &AccessPolicy) {
             after.keyspaces.iter().find(|keyspace| keyspace.id == *id)
         );
     }
-    let is_admin = |user: &&User| user.role() == Role::Admin;
-    let [had, has] = [before, after].map(|policy| policy.users.iter().filter(is_admin).count());
+    let [had, has] = [before, after].map(|policy| count_role(policy, Role::Admin));
     assert!(
         !after.enabled || had == 0 || has > 0,
         "the administrators went from {had} to {has} while access control is enabled"
@@ -202,8 +201,7 @@ fn remove_user(policy: &mut AccessPolicy, name: &str) -> Result<(), ChangeError>
     let position = existing_user(policy, name)?;
     let removed = policy.users.remove(position);
     policy.tokens.retain(|token| token.user != name);
-    let is_admin = |user: &User| user.role() == Role::Admin;
-    if policy.enabled && is_admin(&removed) && !policy.users.iter().any(is_admin) {
+    if policy.enabled && removed.role() == Role::Admin && count_role(policy, Role::Admin) == 0 {
         return Err(Invalid(format!(
             "{name:?} is the last administrator: add another first"
         )));
@@ -214,15 +212,12 @@ fn remove_user(policy: &mut AccessPolicy, name: &str) -> Result<(), ChangeError>
 /// Returns the keys that a grant change refers to, converted to the form that the policy stores.
 fn recorded_keys(policy: &AccessPolicy, change: &ChangeGrant) -> Result<grant::Keys, ChangeError> {
     match &change.keys {
-        Some(change_grant::Keys::Prefix(prefix)) if prefix.len() > PREFIX_BYTES_MAX => Err(
-            Invalid(format!("a prefix has at most {PREFIX_BYTES_MAX} bytes")),
-        ),
-        Some(change_grant::Keys::Prefix(prefix)) => Ok(grant::Keys::Prefix(prefix.clone())),
+        Some(change_grant::Keys::Prefix(prefix)) => {
+            let scope = find_scope(policy, "", prefix.clone())?;
+            Ok(grant::Keys::Prefix(scope.prefix))
+        }
         Some(change_grant::Keys::Keyspace(name)) => {
-            check_keyspace_name(name).map_err(Invalid)?;
-            let keyspace = find_keyspace(policy, name)
-                .ok_or_else(|| NotFound(KEYSPACE_MISSING.about(format_args!("{name:?}"), "")))?;
-            Ok(grant::Keys::KeyspaceId(keyspace.id))
+            existing_keyspace(policy, name).map(grant::Keys::KeyspaceId)
         }
         None => Err(Invalid("a grant needs a prefix or a keyspace".to_owned())),
     }
@@ -337,16 +332,21 @@ pub fn find_scope(
             "a prefix has at most {PREFIX_BYTES_MAX} bytes"
         )));
     }
-    let mut scope = UsageScope {
-        keyspace_id: None,
-        prefix,
+    let keyspace_id = match keyspace {
+        "" => None,
+        name => Some(existing_keyspace(policy, name)?),
     };
-    if !keyspace.is_empty() {
-        check_keyspace_name(keyspace).map_err(Invalid)?;
-        let missing = || NotFound(KEYSPACE_MISSING.about(format_args!("{keyspace:?}"), ""));
-        scope.keyspace_id = Some(find_keyspace(policy, keyspace).ok_or_else(missing)?.id);
-    }
-    Ok(scope)
+    Ok(UsageScope {
+        keyspace_id,
+        prefix,
+    })
+}
+
+/// Returns the ID of the keyspace with this name.
+fn existing_keyspace(policy: &AccessPolicy, name: &str) -> Result<u32, ChangeError> {
+    check_keyspace_name(name).map_err(Invalid)?;
+    let missing = || NotFound(KEYSPACE_MISSING.about(format_args!("{name:?}"), ""));
+    Ok(find_keyspace(policy, name).ok_or_else(missing)?.id)
 }
 
 fn put_keyspace(

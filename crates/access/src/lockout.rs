@@ -3,7 +3,7 @@
 
 use strata_proto::stratapb::{AccessPolicy, Role, StoreAccess};
 
-use crate::policy::{find_user, role_name, user_name, uses_last_name};
+use crate::policy::{count_role, find_user, role_name, user_name, uses_last_name};
 
 /// Returns whether replacing the policy `known` with `next` could lock out a store. If so, the
 /// stores must be asked for their user names before the change is made. Three changes carry this
@@ -11,13 +11,9 @@ use crate::policy::{find_user, role_name, user_name, uses_last_name};
 /// choosing another common name.
 #[must_use]
 pub fn may_lock_out(known: &AccessPolicy, next: &AccessPolicy) -> bool {
-    let nodes = |policy: &AccessPolicy| {
-        let users = policy.users.iter();
-        users.filter(|user| user.role() == Role::Node).count()
-    };
     next.enabled
         && (!known.enabled
-            || nodes(next) < nodes(known)
+            || count_role(next, Role::Node) < count_role(known, Role::Node)
             || uses_last_name(next) != uses_last_name(known))
 }
 

@@ -174,3 +174,9 @@ pub fn shown(key: &[u8]) -> String {
         key[..key.len().min(BYTES_MAX)].escape_ascii()
     )
 }
+
+/// Returns how many users have exactly this role.
+pub(crate) fn count_role(policy: &AccessPolicy, role: Role) -> usize {
+    let users = policy.users.iter();
+    users.filter(|user| user.role() == role).count()
+}
