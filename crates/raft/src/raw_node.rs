@@ -209,18 +209,20 @@ impl<S: Storage> RawNode<S> {
 
     /// Returns whether `ready` would return any work. Always false between `ready` and `advance*`.
     pub fn has_ready(&self) -> bool {
+        !self.taken && (self.has_messages() || self.has_other_work())
+    }
+
+    /// Returns whether the next Ready would contain more than the messages that are queued.
+    fn has_other_work(&self) -> bool {
         let replica = &self.replica;
-        !self.taken
-            && (!replica.messages.is_empty()
-                || !replica.messages_after_sync.is_empty()
-                || !replica.read_states.is_empty()
-                || replica.log.has_write()
-                || replica.log.has_committed()
-                || replica.log.needs_commit_sync()
-                || replica.needs_round()
-                || replica.has_appends()
-                || replica.soft_state() != self.soft_state
-                || replica.hard_state() != self.hard_state)
+        !replica.read_states.is_empty()
+            || replica.log.has_write()
+            || replica.log.has_committed()
+            || replica.log.needs_commit_sync()
+            || replica.needs_round()
+            || replica.has_appends()
+            || replica.soft_state() != self.soft_state
+            || replica.hard_state() != self.hard_state
     }
 
     /// Returns whether any messages are queued for the next Ready.
@@ -237,15 +239,8 @@ impl<S: Storage> RawNode<S> {
         let only_messages = !self.taken
             && !replica.messages.is_empty()
             && replica.messages_after_sync.is_empty()
-            && replica.read_states.is_empty()
-            && !replica.log.has_write()
-            && !replica.log.has_committed()
-            && !replica.log.needs_commit_sync()
             && !replica.log.has_unsynced_term_or_vote()
-            && !replica.needs_round()
-            && !replica.has_appends()
-            && replica.soft_state() == self.soft_state
-            && replica.hard_state() == self.hard_state;
+            && !self.has_other_work();
         only_messages.then(|| take_if_nonempty(&mut self.replica.messages))
     }
 
