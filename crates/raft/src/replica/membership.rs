@@ -35,9 +35,7 @@ impl<S: Storage> Replica<S> {
             context,
             ..Entry::default()
         };
-        let index = self.append_proposal(entry)?;
-        self.set_pending_change(index);
-        Ok(index)
+        self.propose_change(entry)
     }
 
     /// Appends a command, such as a split, that is treated like a membership change. At most one
@@ -51,7 +49,7 @@ impl<S: Storage> Replica<S> {
 
     fn check_change(&self) -> Result<(), Error> {
         self.check_proposal()?;
-        match self.pending_conf_index > self.log.applied() {
+        match self.has_pending_change() {
             true => Err(Error::ConfChangePending {
                 index: self.pending_conf_index,
             }),
@@ -121,7 +119,7 @@ impl<S: Storage> Replica<S> {
         let due = self.is_leader()
             && membership.auto_leave
             && membership.voters.is_joint()
-            && self.pending_conf_index <= self.log.applied();
+            && !self.has_pending_change();
         if due {
             let entry = Entry {
                 entry_type: EntryType::EntryConfChangeV2 as i32,
