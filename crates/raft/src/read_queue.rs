@@ -77,18 +77,13 @@ impl ReadQueue {
     /// Removes and returns the oldest read, if a quorum has confirmed that read. `round` is the
     /// latest heartbeat round that a quorum has acknowledged.
     pub fn take_confirmed(&mut self, round: u64) -> Option<WaitingRead> {
-        let confirmed = self.waiting.front()?.round? <= round;
-        if confirmed {
-            self.waiting.pop_front()
-        } else {
-            None
-        }
+        self.waiting
+            .pop_front_if(|read| read.round.is_some_and(|own| own <= round))
     }
 
     /// Drops all reads. Their callers must retry.
     pub fn clear(&mut self) {
-        self.waiting = VecDeque::new();
-        self.without_round = 0;
+        *self = Self::default();
     }
 }
 

@@ -62,11 +62,6 @@ impl Rounds {
             confirmed.1 = at;
         }
     }
-
-    /// Forgets all rounds, for a new term.
-    pub fn clear(&mut self) {
-        *self = Self::default();
-    }
 }
 
 #[cfg(test)]

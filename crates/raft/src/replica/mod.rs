@@ -272,7 +272,7 @@ impl<S: Storage> Replica<S> {
         self.tracker.take_votes(Ballot::Vote);
         self.tracker.stop_progress();
         self.transferee = None;
-        self.rounds.clear();
+        self.rounds = Rounds::default();
         self.lease_from = None;
         self.reads.clear();
         self.pending_conf_index = 0;

@@ -270,7 +270,7 @@ impl<S: Storage> Replica<S> {
 
     /// Advances the commit index to the last entry that a quorum has replicated, provided that this
     /// entry is from the current term.
-    pub(super) fn maybe_commit(&mut self) -> bool {
+    pub(super) fn maybe_commit(&mut self) {
         if planted!(OwnLogCountedBeforeSync) {
             // The planted fault counts the leader's own entries before they are synced.
             let last = self.log.last_index();
@@ -299,6 +299,5 @@ impl<S: Storage> Replica<S> {
         if moved && self.pending_conf_index > before {
             self.log.withhold_changes(before);
         }
-        moved
     }
 }
