@@ -30,34 +30,20 @@ impl<S: Storage> Replica<S> {
         }
         match msg_type {
             MessageType::MsgRequestVote | MessageType::MsgRequestPreVote => {
-                self.on_vote_request(message, msg_type);
-                Ok(())
+                self.on_vote_request(message, msg_type)
             }
             MessageType::MsgRequestVoteResponse | MessageType::MsgRequestPreVoteResponse => {
-                self.on_vote_response(message, msg_type);
-                Ok(())
+                self.on_vote_response(message, msg_type)
             }
-            MessageType::MsgAppend => self.on_append(message),
-            MessageType::MsgSnapshot => self.on_snapshot(message),
-            MessageType::MsgHeartbeat => self.on_heartbeat(message),
-            MessageType::MsgAppendResponse => self.on_append_response(message),
-            MessageType::MsgHeartbeatResponse => self.on_heartbeat_response(message),
-            MessageType::MsgReadIndex => {
-                self.on_read_request(message);
-                Ok(())
-            }
-            MessageType::MsgReadIndexResp => {
-                self.on_read_response(message);
-                Ok(())
-            }
-            MessageType::MsgTransferLeader => {
-                self.transfer_leader(message.from);
-                Ok(())
-            }
-            MessageType::MsgTimeoutNow => {
-                self.on_timeout_now(message);
-                Ok(())
-            }
+            MessageType::MsgAppend => self.on_append(message)?,
+            MessageType::MsgSnapshot => self.on_snapshot(message)?,
+            MessageType::MsgHeartbeat => self.on_heartbeat(message)?,
+            MessageType::MsgAppendResponse => self.on_append_response(message)?,
+            MessageType::MsgHeartbeatResponse => self.on_heartbeat_response(message)?,
+            MessageType::MsgReadIndex => self.on_read_request(message),
+            MessageType::MsgReadIndexResp => self.on_read_response(message),
+            MessageType::MsgTransferLeader => self.transfer_leader(message.from),
+            MessageType::MsgTimeoutNow => self.on_timeout_now(message),
             MessageType::MsgHup
             | MessageType::MsgBeat
             | MessageType::MsgPropose
@@ -65,6 +51,7 @@ impl<S: Storage> Replica<S> {
             | MessageType::MsgSnapStatus
             | MessageType::MsgCheckQuorum => unreachable!("local messages are rejected earlier"),
         }
+        Ok(())
     }
 
     /// Refuses messages that no correct replica would send. These checks do not depend on the local
