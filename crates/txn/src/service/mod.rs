@@ -12,7 +12,8 @@
 //! Other modules validate requests (`admit`), synchronize with region 1 (`sync`), build error
 //! responses (`wire`), call other stores (`remote`), determine the outcome of other clients'
 //! transactions (`settle`), resolve the locks of ended ones (`leftovers`), make a client's GC wait
-//! for live ones (`client_gc`), delete expired keys (`expire`), and keep a client within its grants (`granted`).
+//! for live ones (`client_gc`), delete expired keys (`expire`), keep a client within its grants
+//! (`granted`), and limit waits (`time`).
 
 mod admit;
 mod client_gc;

@@ -115,7 +115,6 @@ macro_rules! commands {
             }
         }
 
-
         // The macro always adds `..Default::default()`, which is redundant for a response whose
         // fields are all set explicitly.
         #[allow(clippy::needless_update)]
