@@ -95,12 +95,6 @@ impl Permissions {
         &self.policy
     }
 
-    /// Returns the version of the policy.
-    #[must_use]
-    pub fn version(&self) -> u64 {
-        self.policy.version
-    }
-
     /// Returns whether the caller has this role or a higher one.
     #[must_use]
     pub fn has_role(&self, role: Role) -> bool {

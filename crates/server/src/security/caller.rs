@@ -232,7 +232,7 @@ impl Caller {
         let (cluster, mut known) = (&self.callers.cluster, self.permissions.lock());
         // A provisional policy changes without a new version.
         known.take_if(|known| {
-            known.version() < cluster.access_version() || cluster.has_provisional_policy()
+            known.policy().version < cluster.access_version() || cluster.has_provisional_policy()
         });
         let look_up = || {
             let policy = cluster.access();
