@@ -15,7 +15,7 @@ use crate::engine::{
 };
 use crate::expiry::{ExpiredRange, ExpiryLookup};
 use crate::raft_db::{self, RaftDbEngine};
-use crate::raft_log::{RaftLogEngine, RaftLogSnapshot};
+use crate::raft_log::RaftLogEngine;
 use crate::rocks::{
     EngineOptions, OpenError, OpenWith, RaftEngineKind, RocksEngine, RocksReader, RocksSnapshot,
     SnapshotTable, Table, VerifyError, check_raft_dir,
@@ -34,15 +34,6 @@ pub enum DiskEngine {
     Raft(RaftLogEngine),
     /// Logs and hard states, in RocksDB.
     RaftDb(RaftDbEngine),
-}
-
-/// A point-in-time view of a [`DiskEngine`].
-#[derive(Clone)]
-pub enum DiskSnapshot {
-    /// A snapshot of a RocksDB engine.
-    Rocks(RocksSnapshot),
-    /// A snapshot of the `log` Raft engine.
-    Raft(RaftLogSnapshot),
 }
 
 /// An engine of a stopped node, opened read-only.
@@ -202,15 +193,15 @@ macro_rules! read_view {
 }
 
 read_view!(DiskEngine: [Kv, Raft, RaftDb]);
-read_view!(DiskSnapshot: [Rocks, Raft]);
 read_view!(DiskReader: [Rocks, Raft]);
 
 impl Engine for DiskEngine {
-    type Snapshot = DiskSnapshot;
+    type Snapshot = RocksSnapshot;
 
     forward! {
         [Kv, Raft, RaftDb]
         fn kind() -> EngineKind;
+        fn snapshot() -> RocksSnapshot;
         fn write_at_once(batch: &WriteBatch) -> Result<bool>;
         fn pace_flushes(is_paced: bool);
         fn is_durable_by_flush() -> bool;
@@ -248,14 +239,6 @@ impl Engine for DiskEngine {
     fn compact_damaged(&self) -> Result<()> {
         assert_may_block("a compaction");
         dispatch!(self, engine => engine.compact_damaged())
-    }
-
-    fn snapshot(&self) -> DiskSnapshot {
-        match self {
-            Self::Kv(engine) => DiskSnapshot::Rocks(engine.snapshot()),
-            Self::Raft(engine) => DiskSnapshot::Raft(engine.snapshot()),
-            Self::RaftDb(engine) => DiskSnapshot::Rocks(engine.snapshot()),
-        }
     }
 
     fn compact_deleted(&self, free_bytes: u64) -> Result<bool> {

@@ -491,6 +491,9 @@ pub trait Engine: ReadView + Clone + Send + Sync + 'static {
     fn end_background_work(&self) {}
 
     /// Takes a snapshot of the current state.
+    ///
+    /// # Panics
+    /// In the `log` Raft engine. A store reads only its data engine through snapshots.
     fn snapshot(&self) -> Self::Snapshot;
 
     /// Publishes the region clocks that determine which expired raw values may be dropped in the

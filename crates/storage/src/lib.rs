@@ -60,7 +60,7 @@ pub use data_dir::{
     DataDir, DataDirError, DataDirReader, ExpectedIdentity, SalvagedDir, allows_blobs,
     change_raft_engine, discard_unadmitted, members, rebuild,
 };
-pub use disk::{DiskEngine, DiskReader, DiskSnapshot};
+pub use disk::{DiskEngine, DiskReader};
 pub use engine::{
     Cached, Cf, Direction, Durability, Engine, EngineError, EngineKind, EnginePressure, Engines,
     ReadView, Seeker, Visitor, WrittenBytes,
@@ -75,7 +75,7 @@ pub use open_files::{LostFile, OpenFiles};
 pub use peer_storage::{FetchedLog, LogFetch, PeerStorage, PeerStorageOptions};
 pub use priority::lower_thread_priority;
 pub use raft_db::RaftDbEngine;
-pub use raft_log::{LogDamage, LogError, RaftLogEngine, RaftLogSnapshot};
+pub use raft_log::{LogDamage, LogError, RaftLogEngine};
 pub use record::RecordKind;
 pub use region_checksum::{PartialChecksum, RegionChecksum, region_checksum};
 pub use region_records::{

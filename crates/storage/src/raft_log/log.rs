@@ -18,7 +18,7 @@ use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::files::{LogDir, LogFile};
-use super::index::{Index, IndexedValue, Item, Location};
+use super::index::{IndexedValue, Item, Location};
 use super::recovery::{LiveFile, Recovered, RecoveryError, recover};
 use super::state::{Reclaimed, SCAN_BYTES, State};
 use super::synced_marker::SyncedMarker;
@@ -48,12 +48,6 @@ struct Syncing<F> {
     marker: Option<SyncedMarker<F>>,
     /// Sequence number of the last record that the synced marker covers.
     marked: u64,
-}
-
-/// A snapshot of the log; its files are not recycled while it exists.
-pub(super) struct LogView<D: LogDir> {
-    index: Index,
-    files: Vec<(u32, Arc<D::File>)>,
 }
 
 impl<D: LogDir> Log<D> {
@@ -233,15 +227,6 @@ impl<D: LogDir> Log<D> {
         visit_all(items, &files, direction, visit)
     }
 
-    /// Takes a snapshot of the log. This copies the index, so only tests and tools use it.
-    pub fn view(&self) -> LogView<D> {
-        let state = self.state.lock();
-        LogView {
-            index: state.index.clone(),
-            files: state.files(),
-        }
-    }
-
     /// Returns the files in use, with their numbers. They are not recycled while they are held.
     pub(super) fn live_files(&self) -> Vec<LiveFile<D::File>> {
         self.state.lock().live_files()
@@ -276,32 +261,6 @@ impl<D: LogDir> Log<D> {
             engine: EngineKind::Raft,
             detail,
         }
-    }
-}
-
-impl<D: LogDir> LogView<D> {
-    /// Implements [`ReadView::get`](crate::ReadView::get).
-    pub fn get(&self, cf: Cf, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        check_family(cf)?;
-        match self.index.get(key) {
-            None => Ok(None),
-            Some(IndexedValue::Record(value)) => Ok(Some(value)),
-            Some(IndexedValue::Entry(location)) => {
-                read_value(file_in(&self.files, location.file), location).map(Some)
-            }
-        }
-    }
-
-    /// Implements [`ReadView::scan`](crate::ReadView::scan).
-    pub fn scan(
-        &self,
-        cf: Cf,
-        (start, end): (&[u8], Option<&[u8]>),
-        direction: Direction,
-        visit: Visitor<'_>,
-    ) -> Result<(), EngineError> {
-        check_family(cf)?;
-        visit_all(self.index.range(start, end), &self.files, direction, visit)
     }
 }
 

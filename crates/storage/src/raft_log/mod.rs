@@ -66,9 +66,10 @@ use crate::batch::WriteBatch;
 use crate::engine::{
     Cf, Direction, Durability, Engine, EngineError, EngineKind, ReadView, Visitor,
 };
+use crate::rocks::RocksSnapshot;
 use files::LogDir;
 pub(crate) use files::{DiskDir, DiskFile};
-use log::{Log, LogView};
+use log::Log;
 pub(crate) use recovery::RecoveryError;
 pub(crate) use recovery::read_marker;
 pub use recovery::{LogDamage, LogError};
@@ -85,12 +86,6 @@ pub struct RaftLogEngine {
     log: Arc<Log<DiskDir>>,
     /// A resource that must outlive the log, such as the directory lock.
     _keep: Option<Arc<dyn Send + Sync>>,
-}
-
-/// A point-in-time view of a [`RaftLogEngine`]. The view holds a copy of the index.
-#[derive(Clone)]
-pub struct RaftLogSnapshot {
-    view: Arc<LogView<DiskDir>>,
 }
 
 impl RaftLogEngine {
@@ -174,7 +169,8 @@ impl ReadView for RaftLogEngine {
 }
 
 impl Engine for RaftLogEngine {
-    type Snapshot = RaftLogSnapshot;
+    /// The log has no snapshots. This type lets a `DiskEngine` forward the call like any other.
+    type Snapshot = RocksSnapshot;
 
     fn kind(&self) -> EngineKind {
         EngineKind::Raft
@@ -196,27 +192,8 @@ impl Engine for RaftLogEngine {
         self.log.reclaim()
     }
 
-    fn snapshot(&self) -> RaftLogSnapshot {
-        RaftLogSnapshot {
-            view: Arc::new(self.log.view()),
-        }
-    }
-}
-
-impl ReadView for RaftLogSnapshot {
-    fn get(&self, cf: Cf, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        self.view.get(cf, key)
-    }
-
-    fn scan(
-        &self,
-        cf: Cf,
-        start: &[u8],
-        end: Option<&[u8]>,
-        direction: Direction,
-        visit: Visitor<'_>,
-    ) -> Result<(), EngineError> {
-        self.view.scan(cf, (start, end), direction, visit)
+    fn snapshot(&self) -> RocksSnapshot {
+        unreachable!("a store takes snapshots only of its data engine")
     }
 }
 

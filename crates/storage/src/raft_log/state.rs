@@ -256,15 +256,6 @@ impl<D: LogDir> State<D> {
         live.file.clone()
     }
 
-    /// Returns all files in use.
-    pub fn files(&self) -> Vec<(u32, Arc<D::File>)> {
-        let files = self
-            .live
-            .iter()
-            .map(|live| (live.number, live.file.clone()));
-        files.collect()
-    }
-
     /// Returns the files in use, with the current extent of their records.
     pub fn live_files(&self) -> Vec<LiveFile<D::File>> {
         let copy = |live: &LiveFile<D::File>| LiveFile {

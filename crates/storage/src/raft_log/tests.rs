@@ -71,6 +71,21 @@ fn change(content: &mut Content, batch: &WriteBatch) {
     }
 }
 
+/// Returns what a scan of the whole log finds, if it pauses at its first key to run `meanwhile`.
+fn all_around(log: &Log<MemDir>, meanwhile: impl FnOnce()) -> Content {
+    let (mut found, mut meanwhile) = (Content::new(), Some(meanwhile));
+    let mut visit = |key: &[u8], value: &[u8]| {
+        if let Some(run) = meanwhile.take() {
+            run();
+        }
+        found.insert(key.to_vec(), value.to_vec());
+        ControlFlow::Continue(())
+    };
+    log.scan(Cf::RaftLog, (b"", None), Direction::Forward, &mut visit)
+        .unwrap();
+    found
+}
+
 /// Returns all keys and values in the log.
 fn all(log: &Log<MemDir>) -> Content {
     let mut found = Content::new();

@@ -10,7 +10,7 @@ use strata_mutator::by_tier;
 
 use super::mem_dir::MemDir;
 use super::{
-    Content, all, change, delete_entries, get, open_with, put_entry, put_record, write,
+    Content, all, all_around, change, delete_entries, get, open_with, put_entry, put_record, write,
     write_synced,
 };
 use crate::engine::{Cf, Direction, Durability};
@@ -277,8 +277,8 @@ fn reclaim_removes_obsolete_files_on_a_full_disk() {
     assert!(files <= SPARE_MAX + 5, "{files} files");
 }
 
-/// Runs `reclaim` concurrently with scans, writes and deletions, while an open snapshot of the log
-/// still refers to the deleted entries.
+/// Runs `reclaim` concurrently with scans, writes and deletions, while a paused scan still refers to
+/// the deleted entries.
 #[test]
 fn reclaim_does_not_recycle_files_that_readers_use() {
     const SEEN: u64 = 200;
@@ -288,7 +288,7 @@ fn reclaim_does_not_recycle_files_that_readers_use() {
     for index in 0..SEEN {
         write(&log, &put_entry(1, index, &value(index)));
     }
-    let view = log.view();
+    let expected = all(&log);
     let check = |key: &[u8], found: &[u8]| {
         if let Some((_, index)) = keys::parse_raft_log(key) {
             assert!(found == value(index), "entry {index}");
@@ -296,40 +296,36 @@ fn reclaim_does_not_recycle_files_that_readers_use() {
         ControlFlow::Continue(())
     };
     let is_over = AtomicBool::new(false);
-    std::thread::scope(|scope| {
-        let writer = scope.spawn(|| {
-            for index in SEEN..2_000 {
-                let mut batch = put_entry(1, index, &value(index));
-                if index % 64 == 63 {
-                    batch.append(delete_entries(1, 0, index - 8));
+    let mut before = 0;
+    let found = all_around(&log, || {
+        std::thread::scope(|scope| {
+            let writer = scope.spawn(|| {
+                for index in SEEN..2_000 {
+                    let mut batch = put_entry(1, index, &value(index));
+                    if index % 64 == 63 {
+                        batch.append(delete_entries(1, 0, index - 8));
+                    }
+                    log.write(&batch, Durability::Unsynced).unwrap();
                 }
-                log.write(&batch, Durability::Unsynced).unwrap();
+            });
+            let reclaimer = scope.spawn(|| {
+                while !is_over.load(Ordering::Relaxed) {
+                    reclaim_all(&log);
+                }
+            });
+            while !writer.is_finished() {
+                log.scan(Cf::RaftLog, (b"", None), Direction::Forward, &mut { check })
+                    .unwrap();
             }
+            is_over.store(true, Ordering::Relaxed);
+            reclaimer.join().unwrap();
         });
-        let reclaimer = scope.spawn(|| {
-            while !is_over.load(Ordering::Relaxed) {
-                reclaim_all(&log);
-            }
-        });
-        while !writer.is_finished() {
-            log.scan(Cf::RaftLog, (b"", None), Direction::Forward, &mut { check })
-                .unwrap();
-        }
-        is_over.store(true, Ordering::Relaxed);
-        reclaimer.join().unwrap();
+        reclaim_all(&log);
+        before = dir.counts().bytes_read;
     });
-    reclaim_all(&log);
-    let before = dir.counts().bytes_read;
-    let mut seen = 0;
-    let visit = &mut |key: &[u8], found: &[u8]| {
-        seen += 1;
-        check(key, found)
-    };
-    view.scan(Cf::RaftLog, (b"", None), Direction::Forward, visit)
-        .unwrap();
-    assert_eq!(seen, SEEN);
-    assert!(dir.counts().bytes_read >= before + SEEN * 5_000);
-    drop(view);
+    assert!(found == expected && found.len() as u64 == SEEN);
+    // The scan has read at most 16 KiB before its pause.
+    assert!(dir.counts().bytes_read >= before + (SEEN - 4) * 5_000);
     assert!(log.used_bytes() <= 16 * FILE_BYTES);
     assert_eq!(all(&open_with(&dir, FILE_BYTES)), all(&log));
 }

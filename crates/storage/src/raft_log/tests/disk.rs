@@ -62,25 +62,6 @@ fn log_survives_reopening_and_recycles_its_files() {
 }
 
 #[test]
-fn snapshot_outlives_the_engine() {
-    let dir = tempfile::tempdir().unwrap();
-    let engine = open(dir.path());
-    for index in 0..5 {
-        let batch = put_entry(1, index, b"value");
-        engine.write(&batch, Durability::Unsynced).unwrap();
-    }
-    let snapshot = engine.snapshot();
-    let batch = delete_entries(1, 0, 9);
-    engine.write(&batch, Durability::Synced).unwrap();
-    drop(engine);
-    let backward = indexes(&snapshot.clone(), 1, Direction::Backward);
-    assert_eq!(backward, [4, 3, 2, 1, 0]);
-    let found = snapshot.get(Cf::RaftLog, &keys::raft_log(1, 3)).unwrap();
-    assert_eq!(found.as_deref(), Some(&b"value"[..]));
-    assert!(indexes(&open(dir.path()), 1, Direction::Forward).is_empty());
-}
-
-#[test]
 fn read_only_open_does_not_modify_the_log() {
     let parent = tempfile::tempdir().unwrap();
     let dir = parent.path().join("raft");

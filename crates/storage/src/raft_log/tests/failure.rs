@@ -32,7 +32,6 @@ fn failed_write_blocks_later_writes_but_not_reads() {
         let log = open(&dir);
         write_synced(&log, &put_entry(1, 1, b"first"));
         let before = all(&log);
-        let view = log.view();
         dir.fail_next(fault);
         let failed = log.write(&put_entry(1, 2, b"second"), Durability::Unsynced);
         let Err(EngineError::WriteFailed { detail: first, .. }) = failed else {
@@ -41,7 +40,7 @@ fn failed_write_blocks_later_writes_but_not_reads() {
         assert!(first.contains(detail), "{first}");
         check_poisoned(&log, &first);
         assert_eq!(all(&log), before);
-        let found = view.get(Cf::RaftLog, &keys::raft_log(1, 1)).unwrap();
+        let found = log.get(Cf::RaftLog, &keys::raft_log(1, 1)).unwrap();
         assert_eq!(found.as_deref(), Some(&b"first"[..]));
         assert_eq!(all(&open(&dir)), before);
     }

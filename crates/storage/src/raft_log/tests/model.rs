@@ -11,42 +11,14 @@ use super::generator::{self, BatchGenerator};
 use super::mem_dir::MemDir;
 use super::{FILE_BYTES, open_with};
 use crate::engine::{Cf, Direction, Durability, Engine, EngineError, EngineKind, ReadView};
-use crate::mem::{MemEngine, MemSnapshot};
-use crate::raft_log::log::{Log, LogView};
+use crate::mem::MemEngine;
+use crate::raft_log::files::LogDir;
+use crate::raft_log::log::Log;
+use crate::raft_log::recovery::LiveFile;
 
 type Pairs = Vec<(Vec<u8>, Vec<u8>)>;
 type Range<'a> = (&'a [u8], Option<&'a [u8]>);
 type Visitor<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>;
-
-/// Reads from the log or a view of it.
-trait LogReads {
-    fn value(&self, key: &[u8]) -> Option<Vec<u8>>;
-    fn visit(&self, range: Range<'_>, direction: Direction, visit: Visitor<'_>);
-}
-
-impl LogReads for Log<MemDir> {
-    fn value(&self, key: &[u8]) -> Option<Vec<u8>> {
-        self.get(Cf::RaftLog, key)
-            .unwrap()
-            .map(|found| found.to_vec())
-    }
-
-    fn visit(&self, range: Range<'_>, direction: Direction, visit: Visitor<'_>) {
-        self.scan(Cf::RaftLog, range, direction, visit).unwrap();
-    }
-}
-
-impl LogReads for LogView<MemDir> {
-    fn value(&self, key: &[u8]) -> Option<Vec<u8>> {
-        self.get(Cf::RaftLog, key)
-            .unwrap()
-            .map(|found| found.to_vec())
-    }
-
-    fn visit(&self, range: Range<'_>, direction: Direction, visit: Visitor<'_>) {
-        self.scan(Cf::RaftLog, range, direction, visit).unwrap();
-    }
-}
 
 /// Collects up to `limit` pairs from a scan.
 fn pairs(limit: usize, scan: impl FnOnce(Visitor<'_>)) -> Pairs {
@@ -61,9 +33,11 @@ fn pairs(limit: usize, scan: impl FnOnce(Visitor<'_>)) -> Pairs {
     found
 }
 
-fn compare_range(log: &impl LogReads, model: &impl ReadView, range: Range<'_>, limit: usize) {
+fn compare_range(log: &Log<MemDir>, model: &impl ReadView, range: Range<'_>, limit: usize) {
     for direction in [Direction::Forward, Direction::Backward] {
-        let found = pairs(limit, |visit| log.visit(range, direction, visit));
+        let found = pairs(limit, |visit| {
+            log.scan(Cf::RaftLog, range, direction, visit).unwrap();
+        });
         let expected = pairs(limit, |visit| {
             let (start, end) = range;
             model
@@ -74,11 +48,11 @@ fn compare_range(log: &impl LogReads, model: &impl ReadView, range: Range<'_>, l
     }
 }
 
-fn compare(log: &impl LogReads, model: &impl ReadView, rng: &mut ChaCha8Rng) {
+fn compare(log: &Log<MemDir>, model: &impl ReadView, rng: &mut ChaCha8Rng) {
     compare_range(log, model, (b"", None), usize::MAX);
     for _ in 0..10 {
         let (start, end) = (generator::key(rng), generator::key(rng));
-        let found = log.value(&start);
+        let found = log.get(Cf::RaftLog, &start).unwrap();
         let expected = model.get(Cf::RaftLog, &start).unwrap();
         assert_eq!(found.as_deref(), expected.as_deref(), "under {start:?}");
         let limit = [1, 3, usize::MAX][rng.random_range(0..3)];
@@ -92,7 +66,8 @@ struct Run {
     file_bytes: u64,
     log: Log<MemDir>,
     model: MemEngine,
-    views: Vec<(LogView<MemDir>, MemSnapshot)>,
+    /// The files that slow readers hold, and that the log therefore cannot recycle.
+    readers: Vec<Vec<LiveFile<<MemDir as LogDir>::File>>>,
     generator: BatchGenerator,
     rng: ChaCha8Rng,
 }
@@ -107,7 +82,7 @@ impl Run {
             dir,
             file_bytes,
             model: MemEngine::new(EngineKind::Raft),
-            views: Vec::new(),
+            readers: Vec::new(),
             generator: BatchGenerator::new(rng.random_bool(0.5)),
             rng,
         }
@@ -115,18 +90,16 @@ impl Run {
 
     fn step(&mut self) {
         match self.rng.random_range(0..40) {
-            0 => self
-                .views
-                .push((self.log.view(), Engine::snapshot(&self.model))),
-            1 if !self.views.is_empty() => {
-                let (view, model) = self.views.remove(0);
-                compare(&view, &model, &mut self.rng);
+            0 => self.readers.push(self.log.live_files()),
+            1 if !self.readers.is_empty() => {
+                self.readers.remove(0);
+                compare(&self.log, &self.model, &mut self.rng);
             }
             2 => {
                 // Simulate a restart after the process was killed. No write is lost.
                 self.log = open_with(&self.dir, self.file_bytes);
-                // The reopened log does not know about older views, and may recycle their files.
-                self.views.clear();
+                // The reopened log does not know about older readers, and may recycle their files.
+                self.readers.clear();
             }
             3..6 => compare(&self.log, &self.model, &mut self.rng),
             _ => {
@@ -151,9 +124,7 @@ fn log_matches_the_in_memory_engine() {
         for _ in 0..600 {
             run.step();
         }
-        for (view, model) in std::mem::take(&mut run.views) {
-            compare(&view, &model, &mut run.rng);
-        }
+        run.readers.clear();
         compare(&run.log, &run.model, &mut run.rng);
         run.log = open_with(&run.dir, run.file_bytes);
         compare(&run.log, &run.model, &mut run.rng);
@@ -175,7 +146,6 @@ fn empty_log_has_no_keys_and_no_files() {
     let model = MemEngine::new(EngineKind::Raft);
     let mut rng = ChaCha8Rng::seed_from_u64(1);
     compare(&log, &model, &mut rng);
-    compare(&log.view(), &model, &mut rng);
     log.make_durable().unwrap();
     log.write(&Default::default(), Durability::Synced).unwrap();
     // Nothing is written before the first batch.

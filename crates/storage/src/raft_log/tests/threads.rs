@@ -7,7 +7,9 @@ use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 use super::mem_dir::{MARKER, MemDir};
-use super::{FILE_BYTES, all, delete_entries, get, open, put_entry, refusal, write, write_synced};
+use super::{
+    FILE_BYTES, all, all_around, delete_entries, get, open, put_entry, refusal, write, write_synced,
+};
 use crate::batch::WriteBatch;
 use crate::engine::{Cf, Durability};
 use crate::keys;
@@ -122,9 +124,8 @@ fn write_entries(log: &Log<MemDir>, dir: &MemDir, region: u64) {
     }
 }
 
-/// Checks that a view has a region's entries without gaps and with the right values.
-fn check_view(log: &Log<MemDir>, region: u64, rng: &mut ChaCha8Rng) {
-    let view = log.view();
+/// Checks that a scan finds a region's entries without gaps and with the right values.
+fn check_scan(log: &Log<MemDir>, region: u64, rng: &mut ChaCha8Rng) {
     let (start, end) = keys::raft_log_range(region);
     let mut last = None;
     let mut pause = rng.random_range(0..3);
@@ -144,7 +145,7 @@ fn check_view(log: &Log<MemDir>, region: u64, rng: &mut ChaCha8Rng) {
         std::ops::ControlFlow::Continue(())
     };
     let direction = crate::engine::Direction::Forward;
-    view.scan(Cf::RaftLog, (&start, Some(&end)), direction, visit)
+    log.scan(Cf::RaftLog, (&start, Some(&end)), direction, visit)
         .unwrap();
 }
 
@@ -165,7 +166,7 @@ fn log_stays_consistent_under_concurrent_writers_and_readers() {
             scope.spawn(move || {
                 let mut rng = ChaCha8Rng::seed_from_u64(seed);
                 while !is_over.load(Ordering::Relaxed) {
-                    check_view(log, rng.random_range(0..THREADS), &mut rng);
+                    check_scan(log, rng.random_range(0..THREADS), &mut rng);
                 }
             });
         }
@@ -180,29 +181,27 @@ fn log_stays_consistent_under_concurrent_writers_and_readers() {
     assert_eq!(all(&open(&left)), all(&log));
 }
 
-/// A view can still read its entries after garbage collection has retired the files that hold them.
+/// A scan can still read its entries after garbage collection has retired the files that hold them.
 #[test]
-fn view_prevents_its_files_from_being_recycled() {
+fn scan_prevents_its_files_from_being_recycled() {
     let dir = MemDir::default();
     let log = open(&dir);
     for index in 0..30 {
         write(&log, &put_entry(1, index, &[index as u8; 1_500]));
     }
-    let view = log.view();
-    write(&log, &delete_entries(1, 0, 30));
-    let before = dir.counts();
-    for index in 0..300 {
-        write(&log, &put_entry(2, index, &[0xee; 1_500]));
-        write(&log, &delete_entries(2, 0, index));
-    }
-    let counts = dir.counts();
-    assert!(counts.generations > before.generations + 20, "{counts:?}");
-    for index in 0..30 {
-        let found = view.get(Cf::RaftLog, &keys::raft_log(1, index)).unwrap();
-        assert_eq!(found.as_deref(), Some(&[index as u8; 1_500][..]));
-    }
-    drop(view);
-    // Once the view is dropped, its files are recycled.
+    let expected = all(&log);
+    let found = all_around(&log, || {
+        write(&log, &delete_entries(1, 0, 30));
+        let before = dir.counts();
+        for index in 0..300 {
+            write(&log, &put_entry(2, index, &[0xee; 1_500]));
+            write(&log, &delete_entries(2, 0, index));
+        }
+        let counts = dir.counts();
+        assert!(counts.generations > before.generations + 20, "{counts:?}");
+    });
+    assert_eq!(found, expected);
+    // Once the scan has ended, its files are recycled.
     let before = dir.counts();
     for index in 300..400 {
         write(&log, &put_entry(2, index, &[0xee; 1_500]));
