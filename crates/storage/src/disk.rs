@@ -17,8 +17,8 @@ use crate::expiry::{ExpiredRange, ExpiryLookup};
 use crate::raft_db::{self, RaftDbEngine};
 use crate::raft_log::RaftLogEngine;
 use crate::rocks::{
-    EngineOptions, OpenError, OpenWith, RaftEngineKind, RocksEngine, RocksReader, RocksSnapshot,
-    SnapshotTable, Table, VerifyError, check_raft_dir,
+    EngineOptions, OpenError, OpenWith, RaftEngineKind, RocksEngine, RocksSnapshot, SnapshotTable,
+    Table, VerifyError, check_raft_dir,
 };
 use crate::shared_thread::assert_may_block;
 use crate::snapshot::{DiskFiles, SnapshotEngine, SnapshotError};
@@ -40,7 +40,7 @@ pub enum DiskEngine {
 #[derive(Debug)]
 pub enum DiskReader {
     /// A RocksDB engine.
-    Rocks(RocksReader),
+    Rocks(RocksEngine),
     /// The `log` Raft engine.
     Raft(RaftLogEngine),
 }
@@ -138,7 +138,9 @@ impl DiskReader {
         with: OpenWith,
     ) -> Result<Self, OpenError> {
         match kind {
-            EngineKind::Kv => RocksReader::open(dir, options, with).map(Self::Rocks),
+            EngineKind::Kv => {
+                RocksEngine::open_read_only(kind, dir, None, options, with).map(Self::Rocks)
+            }
             EngineKind::Raft if options.raft_engine == RaftEngineKind::RocksDb => {
                 raft_db::open_read_only(dir, options, with).map(Self::Rocks)
             }

@@ -15,7 +15,7 @@ use super::scan::{ScannedLog, scan_logs};
 use crate::engine::EngineKind;
 use crate::raft_log::{DiskDir, read_marker};
 use crate::rocks::{
-    BATCH_NUMBER_KEY, EngineOptions, Inner, OpenError, OpenWith, RocksReader, check_current,
+    BATCH_NUMBER_KEY, EngineOptions, OpenError, OpenWith, RocksEngine, check_current,
 };
 use crate::wal::{WalDamage, WalError, log_files};
 
@@ -49,17 +49,17 @@ pub(crate) fn open_read_only(
     dir: &Path,
     options: &EngineOptions,
     with: OpenWith,
-) -> Result<RocksReader, OpenError> {
+) -> Result<RocksEngine, OpenError> {
     let reach = Reach::of(dir, options, &with)?;
     // Refuse a WAL with a torn write. A read-only open cannot truncate it, and RocksDB might read
     // past the corruption or loop forever.
     if let Some((damage, _)) = reach.stop {
         return Err(OpenError::UnfinishedRaftLog(damage));
     }
-    let inner = Inner::open_read_only(EngineKind::Raft, dir, None, options, with)?;
-    let last = last_number(dir, &inner.db)?;
+    let engine = RocksEngine::open_read_only(EngineKind::Raft, dir, None, options, with)?;
+    let last = last_number(dir, &engine.inner.db)?;
     reach.check(dir, last)?;
-    Ok(RocksReader::new(inner))
+    Ok(engine)
 }
 
 /// Truncates the WAL of a scratch copy at the first corruption, even if synced batches are lost.
@@ -175,8 +175,8 @@ fn number_in_tables(dir: &Path, options: &EngineOptions, with: OpenWith) -> Resu
     // so it reads only the tables.
     let parent = dir.parent().filter(|parent| *parent != Path::new(""));
     let no_logs = parent.unwrap_or(Path::new("."));
-    let inner = Inner::open_read_only(EngineKind::Raft, dir, Some(no_logs), options, with)?;
-    last_number(dir, &inner.db)
+    let engine = RocksEngine::open_read_only(EngineKind::Raft, dir, Some(no_logs), options, with)?;
+    last_number(dir, &engine.inner.db)
 }
 
 /// Follows the batches in the WAL files until the first gap or corruption, and returns where they

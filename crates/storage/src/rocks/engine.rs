@@ -205,11 +205,13 @@ impl RocksEngine {
         self.inner.db.compact_range_cf(handle, whole, whole);
         Ok(())
     }
-}
 
-impl Inner {
-    /// Opens a database read-only, replaying its WAL only into memory. `logs` overrides the
-    /// directory that is searched for WAL files.
+    /// Opens the database of a stopped node read-only. The caller holds the lock of the data
+    /// directory. `logs` overrides the directory that is searched for WAL files.
+    ///
+    /// RocksDB replays the WAL into memory, so the WAL's size limit bounds the memory that this
+    /// needs. RocksDB writes nothing to the directory: no WAL, info log or lock file. It refuses
+    /// every write.
     pub(crate) fn open_read_only(
         kind: EngineKind,
         dir: &Path,
@@ -234,9 +236,12 @@ impl Inner {
         let db = Database::open_cf_descriptors_read_only(&database, dir, families, false);
         let db = db.map_err(|error| OpenError::refused(kind, dir, error))?;
         let detector = Detector::new(kind, Damage::default());
-        Ok(Self::new(db, kind, options, with, clocks, detector))
+        let inner = Arc::new(Inner::new(db, kind, options, with, clocks, detector));
+        Ok(Self { inner })
     }
+}
 
+impl Inner {
     /// Wraps a database that was just opened. It starts without a reserve of free space.
     fn new(
         db: Database,

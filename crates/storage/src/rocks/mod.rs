@@ -15,7 +15,7 @@
 //! * [`filter`] drops expired raw values during compaction.
 //! * [`table`] writes and ingests the SST files of region snapshots.
 //! * [`verify`] checks the checksums of SST files, and [`manifest`] checks the manifest.
-//! * [`reader`] opens a database read-only, and [`damaged`] opens a copy for salvage.
+//! * [`damaged`] opens a copy for salvage.
 //!
 //! The only background threads are RocksDB's own, for flushes and compactions.
 
@@ -36,7 +36,6 @@ mod page_cache;
 mod pressure;
 mod put;
 mod read;
-mod reader;
 mod reclaim;
 mod snapshot;
 mod stored_size;
@@ -47,12 +46,11 @@ mod version_filter;
 mod written;
 
 pub use engine::RocksEngine;
-pub(crate) use engine::{BATCH_NUMBER_KEY, Inner, OpenWith, Purpose};
+pub(crate) use engine::{BATCH_NUMBER_KEY, OpenWith, Purpose};
 pub use opening::OpenError;
 pub(crate) use opening::{check_current, check_raft_dir};
 pub use options::{EngineOptions, OptionsError, RaftEngineKind};
 pub(crate) use put::put_value;
-pub use reader::RocksReader;
 pub use snapshot::RocksSnapshot;
 pub use stored_size::StoredSize;
 pub use table::SnapshotTable;

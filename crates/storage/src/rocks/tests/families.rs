@@ -26,9 +26,9 @@ fn without_wal() -> EngineOptions {
     }
 }
 
-fn open_read_only(directory: &Path) -> RocksReader {
+fn open_read_only(directory: &Path) -> RocksEngine {
     let with = OpenWith::new(&options(), false);
-    RocksReader::open(directory, &options(), with).unwrap()
+    RocksEngine::open_read_only(crate::EngineKind::Kv, directory, None, &options(), with).unwrap()
 }
 
 fn keys(view: &dyn ReadView, cf: Cf, direction: Direction) -> Result<Vec<Bytes>, EngineError> {
