@@ -18,7 +18,7 @@ use strata_proto::stratapb::{
     RepairRemedy, SetApiV1Response,
 };
 use strata_raftstore::{
-    Containment, Error, MAX_SPLIT_KEYS, RegionsStamp, RequestHeader, SplitCause,
+    Containment, Error, MAX_SPLIT_KEYS, Notice, RegionsStamp, RequestHeader, SplitCause,
 };
 use strata_scheduler::Split;
 use strata_txn::{ClusterView as _, LedRegions};
@@ -153,7 +153,7 @@ impl Control {
             self.context.logger,
             "admitted: this store takes part in its cluster"
         );
-        host.send(StoreInput::Admitted);
+        host.send(StoreInput::Notice(Notice::Admitted(true)));
     }
 
     /// Begins a graceful shutdown. Reports that the node is not serving, and spends at most `time`

@@ -13,7 +13,7 @@ use strata_proto::pdpb::RegionHeartbeatRequest;
 use strata_proto::raft_serverpb::RaftMessage;
 use strata_proto::stratapb::{GcState, Pulse, SplitRegionRequest, StoreAccess};
 use strata_raftstore::{
-    Error, KeySample, LocalRegions, MajorityClock, Progress, RegionResponse, Request, Shortages,
+    Error, KeySample, LocalRegions, MajorityClock, Notice, Progress, RegionResponse, Request,
     SnapshotSpace,
 };
 use strata_scheduler::EndedOperator;
@@ -171,24 +171,12 @@ pub enum StoreInput {
     Step(Box<Request>),
     /// Deliver a Raft message as if another store had sent it.
     Message(Box<RaftMessage>),
-    /// Report all regions that the store leads.
-    ReportAll,
-    /// Start to take part in Raft.
-    Admitted,
-    /// The set of running stores has changed.
-    Liveness(strata_raftstore::Liveness),
-    /// A client is waiting for a region that has no known leader, and whose peers may be asleep.
-    Wake(Box<strata_proto::metapb::Region>),
-    /// The set of stores that lack disk space has changed.
-    Shortages(Shortages),
+    /// Pass news to the shards.
+    Notice(Notice),
     /// The space that incoming snapshots may use.
     SnapshotSpace(SnapshotSpace),
     /// The free space above the reserve, in bytes.
     FreeSpace(u64),
-    /// The rate at which each shard may propose writes, in bytes per second.
-    WriteRate(Option<u64>),
-    /// Sets whether the damaged store keeps serving.
-    Containment(strata_raftstore::Containment),
     /// The wall-clock time according to a majority of the stores. The store uses this time if its
     /// own clock differs.
     MajorityClock(MajorityClock),

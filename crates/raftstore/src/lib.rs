@@ -82,7 +82,7 @@ pub use message::apply::{
 };
 pub use message::job::{AfterFlush, JobDone, RegionJob};
 pub use message::shard::{
-    LogBatch, ShardAction, ShardEvent, StoreResponse, apply_shard_of, shard_of,
+    LogBatch, Notice, ShardAction, ShardEvent, StoreResponse, apply_shard_of, shard_of,
 };
 pub use message::split::{Measured, NewPeer, SplitCause, SplitProposal, Uncompressed};
 pub use message::store::StoreRequest;

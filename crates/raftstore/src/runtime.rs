@@ -45,12 +45,13 @@ use tokio::runtime::Handle;
 
 use crate::error::Error;
 use crate::local_regions::{LocalRegions, LogHold};
+use crate::message::shard::Notice;
 use crate::message::split::SplitProposal;
 use crate::metrics::StoreMetrics;
 use crate::options::StoreOptions;
 use crate::request::pending::ReadClass;
 use crate::request::{ReplyFn, Request, RequestToken};
-use crate::space::{Shortages, SnapshotGrant, SnapshotSpace};
+use crate::space::{SnapshotGrant, SnapshotSpace};
 use crate::store::LoadError;
 use crate::system::SystemStateMachine;
 use crate::time::MajorityClock;
@@ -67,7 +68,7 @@ pub trait Transport: Send + Sync + 'static {
     fn send(&self, to_store_id: u64, messages: Vec<RaftMessage>);
 
     /// Queues a snapshot for a store. `message` contains the snapshot's metadata, and the snapshot
-    /// manager has the files. Never blocks. The transport must call [`StoreApi::report_snapshot`]
+    /// manager has the files. Never blocks. The transport must send [`Notice::SnapshotSent`]
     /// exactly once per snapshot, even if the queue is full or the files are gone.
     fn send_snapshot(&self, to_store_id: u64, message: RaftMessage);
 }
@@ -220,18 +221,8 @@ pub trait StoreApi: Send + Sync {
     /// snapshot message is dropped, the leader resends it.
     fn deliver(&self, messages: Vec<RaftMessage>);
 
-    /// Reports to all peers that messages to a store could not be delivered.
-    fn report_unreachable(&self, store_id: u64);
-
-    /// Reports the outcome of a snapshot transfer to its region. Must be called after every
-    /// [`Transport::send_snapshot`].
-    fn report_snapshot(&self, region_id: u64, to_peer_id: u64, ok: bool);
-
-    /// Reports the progress of a snapshot in flight. Called periodically between
-    /// [`Transport::send_snapshot`] and the final report. `held_bytes` is the number of bytes that
-    /// have arrived, or `None` while the snapshot is queued. The log after the snapshot is retained
-    /// as long as the transfer makes progress.
-    fn report_snapshot_progress(&self, region_id: u64, to_peer_id: u64, held_bytes: Option<u64>);
+    /// Passes a notice to the shards that it concerns. Never blocks, and never drops the notice.
+    fn notify(&self, notice: Notice);
 
     /// Checks whether a peer on this store can use an offered snapshot, before any data is sent. A
     /// snapshot that passes may still be refused later. The returned grant reserves disk space, so
@@ -255,37 +246,11 @@ pub trait StoreApi: Send + Sync {
     /// Returns the state of this store's peer of a region, if there is one.
     fn region_state(&self, region_id: u64) -> Option<RegionState>;
 
-    /// Immediately reports every region that this store leads, in one batch per shard.
-    fn report_all_regions(&self);
-
-    /// Sets whether the store is admitted to its cluster. While the store is not admitted, it drops
-    /// all incoming and outgoing Raft messages, and its peers do not tick.
-    fn set_admitted(&self, admitted: bool);
-
-    /// Notifies this store of which stores are running. Sleeping regions exchange no heartbeats, so
-    /// they rely on this information to detect failures.
-    fn set_liveness(&self, liveness: crate::Liveness);
-
-    /// Wakes the peers of a region on all its stores, because a client is waiting for the region to
-    /// have a leader.
-    fn wake(&self, region: metapb::Region);
-
-    /// Tells this store which stores lack disk space. A region that cannot commit without those
-    /// stores refuses writes, but still serves deletions and reads.
-    fn set_shortages(&self, shortages: Shortages);
-
     /// Sets how much disk space [`StoreApi::check_snapshot`] may grant to incoming snapshots.
     fn set_snapshot_space(&self, space: SnapshotSpace);
 
-    /// Sets how the store behaves after its data engine has found a corrupt or missing file.
-    fn set_containment(&self, containment: crate::Containment);
-
     /// Returns the file damage that the data engine has detected.
     fn damage(&self) -> strata_storage::Damage;
-
-    /// Limits the rate of the writes that this store proposes. `None` removes the limit. See
-    /// [`WriteRate`](crate::WriteRate).
-    fn set_write_rate(&self, bytes_per_second: Option<u64>);
 
     /// Sets the disk's free space above the reserve, in bytes. This limits the size of the logs
     /// that the store retains for followers recovering from a snapshot.

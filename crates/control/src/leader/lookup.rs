@@ -8,6 +8,7 @@ use strata_proto::pdpb::{
     GetRegionResponse, QueryRegionRequest, QueryRegionResponse, RegionHeartbeatRequest,
     RegionResponse, ScanRegionsRequest, ScanRegionsResponse,
 };
+use strata_raftstore::Notice;
 use strata_scheduler::LeaderState;
 
 use super::{Leader, response};
@@ -83,7 +84,7 @@ impl Leader {
         let is_lost = |leader: Peer| self.context.health.is_unreachable(leader.store_id);
         let leaderless = found.filter(|(_, leader)| leader.is_none_or(is_lost));
         for (region, _) in leaderless.take(WAKES_PER_LOOKUP_MAX) {
-            (self.context.host).send(StoreInput::Wake(Box::new(region.clone())));
+            (self.context.host).send(StoreInput::Notice(Notice::Wake(Box::new(region.clone()))));
         }
     }
 

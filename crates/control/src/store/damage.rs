@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use slog::{error, warn};
-use strata_raftstore::{Containment, voter_sets};
+use strata_raftstore::{Containment, Notice, voter_sets};
 
 use crate::context::Context;
 use crate::health::Condition;
@@ -48,7 +48,7 @@ pub(crate) async fn contain_damage(context: &Context, decision: &Mutex<Containme
             false => (Containment::Serving, WITHDRAW_DELAY),
         };
         *decision.lock() = containment;
-        host.send(StoreInput::Containment(containment));
+        host.send(StoreInput::Notice(Notice::Containment(containment)));
         match is_withdrawn {
             true => warn!(
                 context.logger,

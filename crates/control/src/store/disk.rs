@@ -23,7 +23,7 @@ use event_listener::Event;
 use futures::future::join;
 use parking_lot::Mutex;
 use slog::{info, warn};
-use strata_raftstore::{DiskShortage, Shortages, SnapshotSpace};
+use strata_raftstore::{DiskShortage, Notice, Shortages, SnapshotSpace};
 
 use crate::context::Context;
 use crate::health::PULSE_INTERVAL;
@@ -199,7 +199,7 @@ async fn send_shortages(context: &Context, disk: &DiskCondition) {
         }
         if shortages != sent {
             sent = shortages.clone();
-            host.send(StoreInput::Shortages(shortages));
+            host.send(StoreInput::Notice(Notice::Shortages(Box::new(shortages))));
         }
         within(host, host.now() + PULSE_INTERVAL, measured).await;
     }

@@ -1,6 +1,6 @@
 //! Drives the rounds of [`Health`](crate::health::Health).
 
-use strata_raftstore::{Liveness, Traffic};
+use strata_raftstore::{Liveness, Notice, Traffic};
 
 use super::WallClocks;
 use crate::context::Context;
@@ -52,7 +52,7 @@ pub(crate) async fn watch_health(
         let liveness = health.liveness(host.now());
         if liveness != known {
             known = liveness.clone();
-            host.send(StoreInput::Liveness(liveness));
+            host.send(StoreInput::Notice(Notice::Liveness(Box::new(liveness))));
         }
         host.sleep(PULSE_INTERVAL).await;
     }

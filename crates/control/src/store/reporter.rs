@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use strata_proto::pdpb::StoreStats;
 use strata_proto::stratapb::{RegionReports, RegionReportsReply, StoreCondition};
-use strata_raftstore::{RegionsStamp, Request, RequestHeader};
+use strata_raftstore::{Notice, RegionsStamp, Request, RequestHeader};
 use strata_scheduler::Action;
 
 use super::disk::DiskCondition;
@@ -168,7 +168,7 @@ impl Reporter<'_> {
     fn execute(&self, action: Action) {
         let host = &self.locator.context.host;
         host.send(match action {
-            Action::ReportAll => StoreInput::ReportAll,
+            Action::ReportAll => StoreInput::Notice(Notice::ReportAll),
             Action::Deliver(message) => StoreInput::Message(message),
             Action::Request {
                 region_id,

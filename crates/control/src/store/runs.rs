@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use slog::{error, warn};
-use strata_raftstore::Containment;
+use strata_raftstore::{Containment, Notice};
 
 use crate::context::Context;
 use crate::host::StoreInput;
@@ -38,7 +38,9 @@ pub(crate) async fn record_runs(context: &Context) {
         }
         host.sleep(CHECK_INTERVAL).await;
     };
-    host.send(StoreInput::Containment(Containment::Withdrawn));
+    host.send(StoreInput::Notice(Notice::Containment(
+        Containment::Withdrawn,
+    )));
     save_runs(context, false).await;
     error!(context.logger, "this store has lost state that it acknowledged, and no longer votes";
         "reason" => evidence);

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use strata_raftstore::WriteRate;
+use strata_raftstore::{Notice, WriteRate};
 
 use crate::context::Context;
 use crate::host::StoreInput;
@@ -18,7 +18,7 @@ pub(crate) async fn throttle_writes(
         let rate = controller.update(host.measure_write_pressure().await);
         if std::mem::replace(&mut current, rate) != rate {
             is_throttled.store(rate.is_some(), Ordering::Relaxed);
-            host.send(StoreInput::WriteRate(rate));
+            host.send(StoreInput::Notice(Notice::WriteRate(rate)));
         }
         host.sleep(WriteRate::INTERVAL).await;
     }

@@ -1,6 +1,7 @@
 //! The events that a shard handles, and the actions that it requests from its driver.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
 use strata_proto::metapb::{self, Region};
@@ -21,143 +22,157 @@ use crate::request::pending::{PendingRequest, ReadTask};
 use crate::request::{RegionResponse, Reply};
 use crate::space::Shortages;
 
-/// Declares an enum, and adds the events that a stepped store passes unchanged to its shards.
-macro_rules! with_shared_events {
-    ($(#[$attribute:meta])* pub enum $name:ident { $($own:tt)* }) => {
-        $(#[$attribute])*
-        pub enum $name {
-            $($own)*
-            /// A tick interval has passed. Missed ticks are dropped by the driver.
-            Tick,
-            /// Values in a region have expired by the wall clock but not yet by the region clock.
-            /// The leader should propose an entry that advances the region clock.
-            AdvanceClock {
-                /// The region.
-                region_id: u64,
-            },
-            /// Response to `FetchLog`.
-            LogFetched(Box<FetchedLog>),
-            /// Messages to a store could not be delivered.
-            Unreachable {
-                /// The store.
-                store_id: u64,
-            },
-            /// Whether the cluster has admitted this store. The store takes part in Raft only while
-            /// it is admitted.
-            Admitted(bool),
-            /// The set of running stores has changed.
-            Liveness(Box<Liveness>),
-            /// A client is waiting for a region that has no known leader, and whose peers may be
-            /// asleep.
-            Wake(Box<Region>),
-            /// The set of stores that lack disk space has changed.
-            Shortages(Box<Shortages>),
-            /// The rate at which each shard may propose writes, in bytes per second, or `None` for
-            /// no limit.
-            WriteRate(Option<u64>),
-            /// The control plane has decided how this damaged store should behave.
-            Containment(Containment),
-            /// Requests a report for every region that this store leads.
-            ReportAll,
-            /// Response to `Job`.
-            JobDone(JobDone),
-            /// Periodic progress report for a snapshot transfer. It arrives after
-            /// `SendSnapshot` and before its response.
-            SnapshotProgress {
-                /// The region.
-                region_id: u64,
-                /// The receiving peer.
-                to_peer_id: u64,
-                /// Bytes that the peer's store has received, or `None` while the snapshot is
-                /// queued.
-                held_bytes: Option<u64>,
-            },
-            /// Response to `SendSnapshot`. It always arrives.
-            SnapshotSent {
-                /// The region.
-                region_id: u64,
-                /// The receiving peer.
-                to_peer_id: u64,
-                /// Whether the peer's store has the whole snapshot. False if the transfer failed or
-                /// never started.
-                ok: bool,
-            },
-        }
-    };
+/// News for a store's shards that needs no response. Both kinds of store, the running one and the
+/// stepped one, pass it on unchanged.
+#[derive(Clone, Debug)]
+pub enum Notice {
+    /// Values in a region have expired by the wall clock but not yet by the region clock.
+    /// The leader should propose an entry that advances the region clock.
+    AdvanceClock {
+        /// The region.
+        region_id: u64,
+    },
+    /// Messages to a store could not be delivered.
+    Unreachable {
+        /// The store.
+        store_id: u64,
+    },
+    /// Whether the cluster has admitted this store. While it is not admitted, the store drops all
+    /// incoming and outgoing Raft messages, and its peers do not tick.
+    Admitted(bool),
+    /// The set of running stores has changed. Sleeping regions exchange no heartbeats, so they rely
+    /// on this to detect failures.
+    Liveness(Box<Liveness>),
+    /// A client is waiting for a region that has no known leader, and whose peers may be asleep.
+    /// They are woken on all its stores.
+    Wake(Box<Region>),
+    /// The set of stores that lack disk space has changed. A region that cannot commit without those
+    /// stores refuses writes, but still serves deletions and reads.
+    Shortages(Box<Shortages>),
+    /// The rate at which each shard may propose writes, in bytes per second, or `None` for
+    /// no limit.
+    WriteRate(Option<u64>),
+    /// The control plane has decided how this damaged store should behave.
+    Containment(Containment),
+    /// Requests a report for every region that this store leads, in one batch per shard.
+    ReportAll,
+    /// Periodic progress report for a snapshot transfer. It arrives after
+    /// `SendSnapshot` and before its response. The log after the snapshot is retained as long as
+    /// the transfer makes progress.
+    SnapshotProgress {
+        /// The region.
+        region_id: u64,
+        /// The receiving peer.
+        to_peer_id: u64,
+        /// Bytes that the peer's store has received, or `None` while the snapshot is
+        /// queued.
+        held_bytes: Option<u64>,
+    },
+    /// Response to `SendSnapshot`. It always arrives.
+    SnapshotSent {
+        /// The region.
+        region_id: u64,
+        /// The receiving peer.
+        to_peer_id: u64,
+        /// Whether the peer's store has the whole snapshot. False if the transfer failed or
+        /// never started.
+        ok: bool,
+    },
 }
-pub(crate) use with_shared_events;
 
-with_shared_events! {
-    /// An input event for a shard.
-    #[derive(Debug)]
-    pub enum ShardEvent {
-        /// A Raft message from another store.
-        Message(Box<RaftMessage>),
-        /// A client request that the `Gate` has validated.
-        Request(Box<PendingRequest>),
-        /// A read found a value that has expired by the leader's time but not yet by the region
-        /// clock. The leader should propose an entry that advances the region clock.
-        NeedsClockEntry(Box<ReadTask>),
-        /// Response to [`ShardAction::WriteLog`]: this batch and all earlier batches have been
-        /// written. Any of them that required a sync has also been synced.
-        LogPersisted {
-            /// Number of the batch.
-            number: u64,
-        },
-        /// Response to [`ShardAction::Apply`]: entries have been written to the data engine.
-        Applied {
-            /// The apply shard.
-            apply_shard: usize,
-            /// How many of the shard's outstanding apply batches are now complete. Batches complete
-            /// in order, oldest first. The number is 0 if the oldest batch has been only partly
-            /// applied.
-            batches: usize,
-            /// Progress of the regions of this shard.
-            regions: Vec<Applied>,
-        },
-        /// A flush or compaction has changed a region's size, so its leader should measure it again.
-        Compacted {
-            /// The region.
-            region_id: u64,
-        },
-        /// Response to [`StoreRequest::Unknown`]: the store FSM has processed the message.
-        UnknownHandled,
-        /// Creates a peer with no range, membership or data, and then delivers the message to it.
-        Create {
-            /// The region. Only its ID and epoch are known.
-            region: Box<Region>,
-            /// The peer.
-            peer: metapb::Peer,
-            /// The view in which the shard publishes the peer's state.
-            view: Arc<PeerView>,
-            /// The message that caused the peer to be created.
-            message: Box<RaftMessage>,
-        },
-        /// Creates the peer of a region that was split off.
-        New(NewPeer),
-        /// Destroys the peer of a region that another region on this store has absorbed.
-        Absorbed {
-            /// The absorbed region.
-            region_id: u64,
-        },
-        /// Drops a peer that is waiting for its first snapshot, because another region's snapshot
-        /// is about to cover the peer's range. The peer is created again when that other region
-        /// applies its split. The response is [`StoreRequest::Withdrawn`]. There is no response if
-        /// the peer cannot be dropped.
-        Withdraw {
-            /// The region.
-            region_id: u64,
-        },
-        /// Sends a message to its recipient's store.
-        SendMessage(Box<RaftMessage>),
-        /// Response to [`StoreRequest::Reserve`].
-        Reserved {
-            /// The Raft message with the snapshot.
-            message: Box<RaftMessage>,
-            /// `Ok` if the range was free and the snapshot files exist.
-            result: Result<(), SnapshotError>,
-        },
+impl Notice {
+    /// Returns which of a store's `shards` Raft shards get this notice.
+    pub(crate) fn recipients(&self, shards: usize) -> Range<usize> {
+        let region_id = match self {
+            Self::Wake(region) => region.id,
+            Self::AdvanceClock { region_id }
+            | Self::SnapshotProgress { region_id, .. }
+            | Self::SnapshotSent { region_id, .. } => *region_id,
+            // The others concern the whole store.
+            _ => return 0..shards,
+        };
+        let shard = shard_of(region_id, shards);
+        shard..shard + 1
     }
+}
+
+/// An input event for a shard.
+#[derive(Debug)]
+pub enum ShardEvent {
+    /// A Raft message from another store.
+    Message(Box<RaftMessage>),
+    /// A client request that the `Gate` has validated.
+    Request(Box<PendingRequest>),
+    /// A read found a value that has expired by the leader's time but not yet by the region
+    /// clock. The leader should propose an entry that advances the region clock.
+    NeedsClockEntry(Box<ReadTask>),
+    /// Response to [`ShardAction::WriteLog`]: this batch and all earlier batches have been
+    /// written. Any of them that required a sync has also been synced.
+    LogPersisted {
+        /// Number of the batch.
+        number: u64,
+    },
+    /// Response to [`ShardAction::Apply`]: entries have been written to the data engine.
+    Applied {
+        /// The apply shard.
+        apply_shard: usize,
+        /// How many of the shard's outstanding apply batches are now complete. Batches complete
+        /// in order, oldest first. The number is 0 if the oldest batch has been only partly
+        /// applied.
+        batches: usize,
+        /// Progress of the regions of this shard.
+        regions: Vec<Applied>,
+    },
+    /// A flush or compaction has changed a region's size, so its leader should measure it again.
+    Compacted {
+        /// The region.
+        region_id: u64,
+    },
+    /// Response to [`StoreRequest::Unknown`]: the store FSM has processed the message.
+    UnknownHandled,
+    /// Creates a peer with no range, membership or data, and then delivers the message to it.
+    Create {
+        /// The region. Only its ID and epoch are known.
+        region: Box<Region>,
+        /// The peer.
+        peer: metapb::Peer,
+        /// The view in which the shard publishes the peer's state.
+        view: Arc<PeerView>,
+        /// The message that caused the peer to be created.
+        message: Box<RaftMessage>,
+    },
+    /// Creates the peer of a region that was split off.
+    New(NewPeer),
+    /// Destroys the peer of a region that another region on this store has absorbed.
+    Absorbed {
+        /// The absorbed region.
+        region_id: u64,
+    },
+    /// Drops a peer that is waiting for its first snapshot, because another region's snapshot
+    /// is about to cover the peer's range. The peer is created again when that other region
+    /// applies its split. The response is [`StoreRequest::Withdrawn`]. There is no response if
+    /// the peer cannot be dropped.
+    Withdraw {
+        /// The region.
+        region_id: u64,
+    },
+    /// Sends a message to its recipient's store.
+    SendMessage(Box<RaftMessage>),
+    /// Response to [`StoreRequest::Reserve`].
+    Reserved {
+        /// The Raft message with the snapshot.
+        message: Box<RaftMessage>,
+        /// `Ok` if the range was free and the snapshot files exist.
+        result: Result<(), SnapshotError>,
+    },
+    /// A tick interval has passed. Missed ticks are dropped by the driver.
+    Tick,
+    /// Response to `FetchLog`.
+    LogFetched(Box<FetchedLog>),
+    /// Response to `Job`.
+    JobDone(JobDone),
+    /// News for the shards.
+    Notice(Notice),
 }
 
 /// The store FSM's response to a [`StoreRequest`]: an event for one shard.
@@ -212,7 +227,7 @@ pub enum ShardAction {
     /// Passes a job to the region worker or the log GC worker, in order. Response:
     /// [`ShardEvent::JobDone`].
     Job(RegionJob),
-    /// Sends a snapshot and its files to a store. Response: [`ShardEvent::SnapshotSent`].
+    /// Sends a snapshot and its files to a store. Response: [`Notice::SnapshotSent`].
     SendSnapshot {
         /// The store.
         to_store_id: u64,

@@ -23,7 +23,7 @@ use super::clock::{self, Clock};
 use super::inbox::Inbox;
 use super::threads::{send_event, stop_process};
 use crate::local_regions::LocalRegionsCell;
-use crate::message::shard::ShardEvent;
+use crate::message::shard::{Notice, ShardEvent};
 use crate::metrics::StoreMetrics;
 use crate::store::expiry::ClockPublisher;
 use crate::store::resize::ResizeSearch;
@@ -82,7 +82,7 @@ impl<E: Engine> ReclaimThread<E> {
             send_event(
                 &self.inboxes,
                 region_id,
-                ShardEvent::AdvanceClock { region_id },
+                ShardEvent::Notice(Notice::AdvanceClock { region_id }),
             );
         }
         let compactions = self

@@ -39,7 +39,7 @@ use crate::held_logs::HeldLogs;
 use crate::liveness::Liveness;
 use crate::message::apply::{Applied, ApplyTask, RegionChange};
 use crate::message::job::{AfterFlush, JobDone, RegionJob};
-use crate::message::shard::{ShardAction, ShardEvent, shard_of};
+use crate::message::shard::{Notice, ShardAction, ShardEvent, shard_of};
 use crate::metrics::StoreMetrics;
 use crate::options::StoreOptions;
 use crate::peer::Peer;
@@ -183,9 +183,6 @@ impl<E: Engine> Shard<E> {
             } => {
                 self.on_applied(now, apply_shard, batches, regions);
             }
-            ShardEvent::AdvanceClock { region_id } => {
-                self.step(now, region_id, |peer, _| peer.advance_clock = true);
-            }
             ShardEvent::Compacted { region_id } => {
                 self.step(now, region_id, |peer, _| peer.size.has_shrunk = true);
             }
@@ -194,17 +191,7 @@ impl<E: Engine> Shard<E> {
                     peer.on_log_fetched(context, *log)
                 });
             }
-            ShardEvent::Unreachable { store_id } => self.on_unreachable(now, store_id),
-            ShardEvent::Admitted(admitted) => self.admitted = admitted,
-            ShardEvent::Liveness(liveness) => self.on_liveness(now, *liveness),
-            ShardEvent::Wake(region) => self.on_wake(now, &region),
-            ShardEvent::Shortages(shortages) => self.shortages = *shortages,
-            ShardEvent::WriteRate(rate) => self.throttle.set_rate(now.monotonic, rate),
-            ShardEvent::Containment(mode) => {
-                self.containment = mode;
-                self.peers().for_each(|p| p.view.set_containment(mode));
-            }
-            ShardEvent::ReportAll => self.on_report_all(now),
+            ShardEvent::Notice(notice) => self.on_notice(now, notice),
             ShardEvent::UnknownHandled => self.on_unknown_handled(),
             ShardEvent::Create {
                 region,
@@ -227,7 +214,31 @@ impl<E: Engine> Shard<E> {
                     peer.on_job_done(context, done)
                 });
             }
-            ShardEvent::SnapshotProgress {
+            ShardEvent::Reserved { message, result } => {
+                self.step(now, message.region_id, |peer, context| {
+                    peer.on_reserved(context, *message, result)
+                });
+            }
+        }
+    }
+
+    fn on_notice(&mut self, now: Now, notice: Notice) {
+        match notice {
+            Notice::AdvanceClock { region_id } => {
+                self.step(now, region_id, |peer, _| peer.advance_clock = true);
+            }
+            Notice::Unreachable { store_id } => self.on_unreachable(now, store_id),
+            Notice::Admitted(admitted) => self.admitted = admitted,
+            Notice::Liveness(liveness) => self.on_liveness(now, *liveness),
+            Notice::Wake(region) => self.on_wake(now, &region),
+            Notice::Shortages(shortages) => self.shortages = *shortages,
+            Notice::WriteRate(rate) => self.throttle.set_rate(now.monotonic, rate),
+            Notice::Containment(mode) => {
+                self.containment = mode;
+                self.peers().for_each(|p| p.view.set_containment(mode));
+            }
+            Notice::ReportAll => self.on_report_all(now),
+            Notice::SnapshotProgress {
                 region_id,
                 to_peer_id,
                 held_bytes,
@@ -236,18 +247,13 @@ impl<E: Engine> Shard<E> {
                     peer.on_snapshot_progress(context, to_peer_id, held_bytes)
                 });
             }
-            ShardEvent::SnapshotSent {
+            Notice::SnapshotSent {
                 region_id,
                 to_peer_id,
                 ok,
             } => {
                 self.step(now, region_id, |peer, context| {
                     peer.on_snapshot_sent(context, to_peer_id, ok)
-                });
-            }
-            ShardEvent::Reserved { message, result } => {
-                self.step(now, message.region_id, |peer, context| {
-                    peer.on_reserved(context, *message, result)
                 });
             }
         }

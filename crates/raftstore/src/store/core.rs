@@ -18,7 +18,7 @@ use crate::gate::{Gate, GateAction, ReadOutcome, serve_task};
 use crate::held_logs::HeldLogs;
 use crate::local_regions::LocalRegionsCell;
 use crate::message::apply::ApplyTask;
-use crate::message::shard::{ShardAction, ShardEvent, shard_of};
+use crate::message::shard::{Notice, ShardAction, ShardEvent, shard_of};
 use crate::metrics::StoreMetrics;
 use crate::metrics::write_stages::BatchTimes;
 use crate::options::StoreOptions;
@@ -210,15 +210,20 @@ impl<E: SnapshotEngine> StoreCore<E> {
                 }
             }
             StoreEvent::Message(message) => {
-                let shard = shard_of(message.region_id, self.shards.len());
-                self.shards[shard].handle(now, ShardEvent::Message(Box::new(message)));
+                self.hand_to_shard(
+                    now,
+                    message.region_id,
+                    ShardEvent::Message(Box::new(message)),
+                );
             }
             StoreEvent::Request { request, reply } => {
                 self.admit(now, request, reply, effects).detach();
             }
             StoreEvent::Tick => {
                 self.is_gate_due = true;
-                self.each_shard(now, || ShardEvent::Tick);
+                for shard in &mut self.shards {
+                    shard.handle(now, ShardEvent::Tick);
+                }
             }
             StoreEvent::LogPersisted { shard, number } => {
                 self.shards[shard].handle(now, ShardEvent::LogPersisted { number });
@@ -232,57 +237,19 @@ impl<E: SnapshotEngine> StoreCore<E> {
                 let snapshot = self.engines.kv.snapshot();
                 self.serve(now, &snapshot, task, effects);
             }
-            StoreEvent::AdvanceClock { region_id } => {
-                self.hand_to_shard(now, region_id, ShardEvent::AdvanceClock { region_id });
-            }
             StoreEvent::LogFetched(log) => {
                 self.hand_to_shard(now, log.fetch.region_id, ShardEvent::LogFetched(log));
             }
-            StoreEvent::Unreachable { store_id } => {
-                self.each_shard(now, || ShardEvent::Unreachable { store_id });
-            }
-            StoreEvent::Admitted(admitted) => {
-                self.gate.set_admitted(admitted);
-                self.each_shard(now, || ShardEvent::Admitted(admitted));
-            }
-            StoreEvent::Containment(mode) => self.each_shard(now, || ShardEvent::Containment(mode)),
-            StoreEvent::WriteRate(rate) => self.each_shard(now, || ShardEvent::WriteRate(rate)),
-            StoreEvent::Shortages(shortages) => {
-                self.each_shard(now, || ShardEvent::Shortages(shortages.clone()));
-            }
-            StoreEvent::Liveness(liveness) => {
-                self.each_shard(now, || ShardEvent::Liveness(liveness.clone()));
-            }
-            StoreEvent::Wake(region) => {
-                self.hand_to_shard(now, region.id, ShardEvent::Wake(region))
-            }
-            StoreEvent::ReportAll => self.each_shard(now, || ShardEvent::ReportAll),
             StoreEvent::JobDone(done) => {
                 self.hand_to_shard(now, done.region_id(), ShardEvent::JobDone(done));
             }
-            StoreEvent::SnapshotProgress {
-                region_id,
-                to_peer_id,
-                held_bytes,
-            } => {
-                let event = ShardEvent::SnapshotProgress {
-                    region_id,
-                    to_peer_id,
-                    held_bytes,
-                };
-                self.hand_to_shard(now, region_id, event);
-            }
-            StoreEvent::SnapshotSent {
-                region_id,
-                to_peer_id,
-                ok,
-            } => {
-                let event = ShardEvent::SnapshotSent {
-                    region_id,
-                    to_peer_id,
-                    ok,
-                };
-                self.hand_to_shard(now, region_id, event);
+            StoreEvent::Notice(notice) => {
+                if let Notice::Admitted(admitted) = notice {
+                    self.gate.set_admitted(admitted);
+                }
+                for shard in notice.recipients(self.shards.len()) {
+                    self.shards[shard].handle(now, ShardEvent::Notice(notice.clone()));
+                }
             }
         }
     }
@@ -290,12 +257,6 @@ impl<E: SnapshotEngine> StoreCore<E> {
     fn hand_to_shard(&mut self, now: Now, region_id: u64, event: ShardEvent) {
         let shard = shard_of(region_id, self.shards.len());
         self.shards[shard].handle(now, event);
-    }
-
-    fn each_shard(&mut self, now: Now, event: impl Fn() -> ShardEvent) {
-        for shard in &mut self.shards {
-            shard.handle(now, event());
-        }
     }
 
     /// Handles a request without calling `Shard::flush`, so that several requests can be batched.

@@ -17,54 +17,56 @@
 
 use std::time::Duration;
 
-use strata_proto::metapb::Region;
 use strata_proto::pdpb::RegionHeartbeatRequest;
 use strata_proto::raft_serverpb::RaftMessage;
 use strata_storage::{Durability, Engine, EngineError, FetchedLog, LogFetch, WriteBatch};
 
-use crate::containment::Containment;
 use crate::error::Error;
-use crate::liveness::Liveness;
 use crate::message::apply::{ApplyOutput, ApplyTask};
 use crate::message::job::{JobDone, RegionJob};
-use crate::message::shard::{LogBatch, with_shared_events};
+use crate::message::shard::{LogBatch, Notice};
 use crate::message::split::SplitProposal;
 use crate::request::pending::ReadTask;
 use crate::request::{RegionResponse, Reply, Request};
-use crate::space::Shortages;
 
-with_shared_events! {
-    /// An input event for a store.
-    #[derive(Debug)]
-    pub enum StoreEvent {
-        /// A Raft message from another store.
-        Message(RaftMessage),
-        /// A client request that cannot be cancelled.
-        Request {
-            /// The request.
-            request: Request,
-            /// Receives the result.
-            reply: Reply,
-        },
-        /// Response to [`StoreEffect::WriteLog`]: the batch has been written. If the batch required
-        /// a sync, it has also been synced.
-        LogPersisted {
-            /// The Raft shard.
-            shard: usize,
-            /// Sequence number of the batch.
-            number: u64,
-        },
-        /// Response to [`StoreEffect::Apply`]. Makes the apply shard execute the queued work.
-        Apply(ApplyWork),
-        /// Like [`StoreEvent::Apply`], but models a Raft shard that applies inline. Execution stops
-        /// before the first entry that may be slow to apply. The driver then tries
-        /// [`DataWrite::write_at_once`], and falls back to a normal write.
-        ApplyQuick(ApplyWork),
-        /// Response to [`StoreEffect::WriteData`]: the batch has been written.
-        DataWritten(DataWrite),
-        /// Response to [`StoreEffect::Read`]. Makes the store serve the queued read.
-        Serve(ReadTask),
-    }
+/// An input event for a store.
+#[derive(Debug)]
+pub enum StoreEvent {
+    /// A Raft message from another store.
+    Message(RaftMessage),
+    /// A client request that cannot be cancelled.
+    Request {
+        /// The request.
+        request: Request,
+        /// Receives the result.
+        reply: Reply,
+    },
+    /// Response to [`StoreEffect::WriteLog`]: the batch has been written. If the batch required
+    /// a sync, it has also been synced.
+    LogPersisted {
+        /// The Raft shard.
+        shard: usize,
+        /// Sequence number of the batch.
+        number: u64,
+    },
+    /// Response to [`StoreEffect::Apply`]. Makes the apply shard execute the queued work.
+    Apply(ApplyWork),
+    /// Like [`StoreEvent::Apply`], but models a Raft shard that applies inline. Execution stops
+    /// before the first entry that may be slow to apply. The driver then tries
+    /// [`DataWrite::write_at_once`], and falls back to a normal write.
+    ApplyQuick(ApplyWork),
+    /// Response to [`StoreEffect::WriteData`]: the batch has been written.
+    DataWritten(DataWrite),
+    /// Response to [`StoreEffect::Read`]. Makes the store serve the queued read.
+    Serve(ReadTask),
+    /// A tick interval has passed. Missed ticks are dropped by the driver.
+    Tick,
+    /// Response to `FetchLog`.
+    LogFetched(Box<FetchedLog>),
+    /// Response to `Job`.
+    JobDone(JobDone),
+    /// News for the shards.
+    Notice(Notice),
 }
 
 /// An effect that a store requests from its driver. Effects must be executed in order.

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use strata_proto::pdpb::RegionHeartbeatRequest;
 use strata_proto::raft_serverpb::RaftMessage;
 use strata_raftstore::{
-    Dependencies, ReportSink, Request, RequestBody, RequestHeader, Store, StoreHandle,
+    Dependencies, Notice, ReportSink, Request, RequestBody, RequestHeader, Store, StoreHandle,
     StoreOptions, SystemStateMachine, SystemView, SystemViewError, SystemWrites, Transport,
 };
 use strata_storage::bootstrap::{ClusterSpec, write_bootstrap};
@@ -131,7 +131,7 @@ fn crash_rule_panic_of_a_shard_ends_the_process() {
     if is_child() {
         return child(|_, handle| {
             PANICS.store(true, Ordering::SeqCst);
-            handle.report_all_regions();
+            handle.notify(Notice::ReportAll);
             // Block until the panic has ended the process, so that no further request is sent. The
             // timeout only prevents a hang.
             let (_open, never) = std::sync::mpsc::channel::<()>();

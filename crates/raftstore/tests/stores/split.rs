@@ -12,8 +12,8 @@ use strata_proto::stratapb::{
     AppendCommand, DataCommand, OpenSessionCommand, RawSpace, SessionOperation, data_command::Body,
 };
 use strata_raftstore::{
-    ClusterLevel, CommandOutcome, Error, InvalidRequest, KNOWN_LEVEL, RegionResponse, RequestBody,
-    SplitError, StoreEvent, StoreOptions,
+    ClusterLevel, CommandOutcome, Error, InvalidRequest, KNOWN_LEVEL, Notice, RegionResponse,
+    RequestBody, SplitError, StoreEvent, StoreOptions,
 };
 use strata_storage::{
     Engine, Engines, MemEngine, read_apply_state, read_raft_state, read_region_state,
@@ -423,11 +423,11 @@ fn follower_converges_after_a_late_snapshot_from_before_a_split() {
         .id;
     cluster.event(
         from,
-        StoreEvent::SnapshotSent {
+        StoreEvent::Notice(Notice::SnapshotSent {
             region_id,
             to_peer_id,
             ok: false,
-        },
+        }),
     );
     wait_for_parts(&mut cluster, &parts);
     cluster.until("both parts have caught up", |cluster| {

@@ -9,7 +9,7 @@ use std::sync::{Arc, OnceLock};
 
 use strata_proto::raft_serverpb::RaftMessage;
 use strata_proto::stratapb::SnapshotForm;
-use strata_raftstore::{StoreHandle, Transport};
+use strata_raftstore::{Notice, StoreHandle, Transport};
 use strata_storage::snapshot::{DiskFiles, Offered, SnapshotError, SnapshotManager, from_raft};
 
 /// The handles and snapshot managers through which stores reach each other.
@@ -81,7 +81,11 @@ impl Transport for Direct {
             if copied {
                 handles[to].deliver(vec![message]);
             }
-            handles[from].report_snapshot(region_id, to_peer, copied);
+            handles[from].notify(Notice::SnapshotSent {
+                region_id,
+                to_peer_id: to_peer,
+                ok: copied,
+            });
         });
     }
 }

@@ -24,7 +24,7 @@ use strata_proto::stratapb::strata_client::StrataClient;
 use strata_proto::stratapb::{Pulse, SplitRegionRequest, StoreAccess};
 use strata_proto::tikvpb::tikv_client::TikvClient;
 use strata_raftstore::{
-    Error, KeySample, LocalRegions, Progress, RegionResponse, Request, StoreHandle,
+    Error, KeySample, LocalRegions, Notice, Progress, RegionResponse, Request, StoreHandle,
 };
 use strata_storage::Cf;
 use tokio::io::AsyncReadExt;
@@ -181,18 +181,14 @@ impl Host for NodeHost {
         match input {
             StoreInput::Step(request) => store.execute(*request, Box::new(drop)).detach(),
             StoreInput::Message(message) => store.deliver(vec![*message]),
-            StoreInput::ReportAll => store.report_all_regions(),
-            StoreInput::Admitted => store.set_admitted(true),
-            StoreInput::Liveness(liveness) => store.set_liveness(liveness),
-            StoreInput::Wake(region) => store.wake(*region),
-            StoreInput::Shortages(shortages) => store.set_shortages(shortages),
+            StoreInput::Notice(notice) => {
+                if let Notice::WriteRate(rate) = notice {
+                    self.metrics.write_rate_limit.set(rate.unwrap_or(0) as f64);
+                }
+                store.notify(notice);
+            }
             StoreInput::SnapshotSpace(space) => store.set_snapshot_space(space),
             StoreInput::FreeSpace(bytes) => store.set_free_space(bytes),
-            StoreInput::WriteRate(rate) => {
-                store.set_write_rate(rate);
-                self.metrics.write_rate_limit.set(rate.unwrap_or(0) as f64);
-            }
-            StoreInput::Containment(containment) => store.set_containment(containment),
             StoreInput::MajorityClock(offset) => store.set_majority_clock(offset),
         }
     }

@@ -9,7 +9,7 @@
 //!   (`handshake`).
 //!
 //! Lost messages are not resent. Raft retries what it needs, and learns through
-//! [`report_unreachable`](strata_raftstore::StoreApi::report_unreachable) that a store is
+//! [`Notice::Unreachable`](strata_raftstore::Notice::Unreachable) that a store is
 //! unreachable.
 //!
 //! Each snapshot uses its own connection (`snapshot`), so that its chunks do not delay Raft

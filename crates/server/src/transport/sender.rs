@@ -18,6 +18,7 @@ use strata_control::Link;
 use strata_control::membership::boot_of;
 use strata_net::{ReadHalf, WriteHalf, dial};
 use strata_proto::stratapb::StoreReply;
+use strata_raftstore::Notice;
 use tokio::io::AsyncWriteExt;
 use tokio::task::yield_now;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep, timeout};
@@ -73,7 +74,7 @@ pub(super) async fn run(transport: Arc<RaftTransport>, store_id: u64, queue: Arc
         }
         let dropped = queue.clear();
         transport.metrics.transport_dropped_lost.inc_by(dropped);
-        running.store.report_unreachable(store_id);
+        running.store.notify(Notice::Unreachable { store_id });
         wait(&queue, pause, &mut stopping).await;
         pause = (pause * 2).min(config.reconnect_max);
     }

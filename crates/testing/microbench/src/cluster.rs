@@ -17,7 +17,7 @@ use strata_keys::range_contains;
 use strata_proto::metapb::Region;
 use strata_proto::raft_serverpb::RaftMessage;
 use strata_raftstore::{
-    Liveness, Now, Reply, Request, StoreCore, StoreEffect, StoreEvent, StoreOptions,
+    Liveness, Notice, Now, Reply, Request, StoreCore, StoreEffect, StoreEvent, StoreOptions,
     SystemStateMachine, SystemView, SystemViewError, SystemWrites,
 };
 use strata_storage::bootstrap::{ClusterSpec, write_bootstrap};
@@ -140,7 +140,9 @@ impl Cluster {
                 boots,
                 ..Liveness::default()
             });
-            store.inbox.push(StoreEvent::Liveness(liveness));
+            store
+                .inbox
+                .push(StoreEvent::Notice(Notice::Liveness(liveness)));
         }
     }
 

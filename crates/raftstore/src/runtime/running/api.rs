@@ -12,25 +12,16 @@ use strata_storage::{Cf, EngineError, EnginePressure, Engines, keys};
 use super::Running;
 use crate::error::Error;
 use crate::local_regions::{LocalRegion, LocalRegions, find_peer};
-use crate::message::shard::{ShardEvent, shard_of};
+use crate::message::shard::{Notice, ShardEvent, shard_of};
 use crate::metrics::StoreMetrics;
 use crate::region::snapshot::reservation::check_offer;
 use crate::request::pending::ReadClass;
 use crate::request::{Reply, ReplyFn, Request, RequestToken};
 use crate::runtime::clock::monotonic;
 use crate::runtime::inbox::{ShardMail, message_weight};
-use crate::runtime::threads::send_event;
 use crate::runtime::{ReadJob, RegionState, StoreApi};
-use crate::space::{Shortages, SnapshotGrant, SnapshotSpace};
+use crate::space::{SnapshotGrant, SnapshotSpace};
 use crate::time::MajorityClock;
-
-impl<E: SnapshotEngine> Running<E> {
-    fn to_all_shards(&self, event: impl Fn() -> ShardEvent) {
-        for inbox in &self.inboxes {
-            inbox.event(event());
-        }
-    }
-}
 
 impl<E: SnapshotEngine> StoreApi for Running<E> {
     fn execute(&self, request: Request, reply: ReplyFn) -> RequestToken {
@@ -82,32 +73,13 @@ impl<E: SnapshotEngine> StoreApi for Running<E> {
         }
     }
 
-    fn report_unreachable(&self, store_id: u64) {
-        self.to_all_shards(|| ShardEvent::Unreachable { store_id });
-    }
-
-    fn report_snapshot(&self, region_id: u64, to_peer_id: u64, ok: bool) {
-        send_event(
-            &self.inboxes,
-            region_id,
-            ShardEvent::SnapshotSent {
-                region_id,
-                to_peer_id,
-                ok,
-            },
-        );
-    }
-
-    fn report_snapshot_progress(&self, region_id: u64, to_peer_id: u64, held_bytes: Option<u64>) {
-        send_event(
-            &self.inboxes,
-            region_id,
-            ShardEvent::SnapshotProgress {
-                region_id,
-                to_peer_id,
-                held_bytes,
-            },
-        );
+    fn notify(&self, notice: Notice) {
+        if let Notice::Admitted(admitted) = notice {
+            self.front.gate.set_admitted(admitted);
+        }
+        for inbox in &self.inboxes[notice.recipients(self.inboxes.len())] {
+            inbox.event(ShardEvent::Notice(notice.clone()));
+        }
     }
 
     fn check_snapshot(
@@ -136,41 +108,12 @@ impl<E: SnapshotEngine> StoreApi for Running<E> {
             .map(|entry| state_of(&entry))
     }
 
-    fn report_all_regions(&self) {
-        self.to_all_shards(|| ShardEvent::ReportAll);
-    }
-
-    fn set_admitted(&self, admitted: bool) {
-        self.front.gate.set_admitted(admitted);
-        self.to_all_shards(|| ShardEvent::Admitted(admitted));
-    }
-
-    fn set_liveness(&self, liveness: crate::Liveness) {
-        self.to_all_shards(|| ShardEvent::Liveness(Box::new(liveness.clone())));
-    }
-
-    fn wake(&self, region: strata_proto::metapb::Region) {
-        send_event(&self.inboxes, region.id, ShardEvent::Wake(Box::new(region)));
-    }
-
-    fn set_shortages(&self, shortages: Shortages) {
-        self.to_all_shards(|| ShardEvent::Shortages(Box::new(shortages.clone())));
-    }
-
     fn set_snapshot_space(&self, space: SnapshotSpace) {
         self.snapshot_budget.set(space);
     }
 
-    fn set_containment(&self, containment: crate::Containment) {
-        self.to_all_shards(|| ShardEvent::Containment(containment));
-    }
-
     fn damage(&self) -> strata_storage::Damage {
         self.engines.kv.damage()
-    }
-
-    fn set_write_rate(&self, bytes_per_second: Option<u64>) {
-        self.to_all_shards(|| ShardEvent::WriteRate(bytes_per_second));
     }
 
     fn set_free_space(&self, above_reserve: u64) {

@@ -16,7 +16,7 @@ use strata_proto::stratapb::{
     WriteCommand, data_command::Body,
 };
 use strata_raftstore::{
-    CommandOutcome, Error, Now, ReadCommand, RegionJob, RegionResponse, Reply, Request,
+    CommandOutcome, Error, Notice, Now, ReadCommand, RegionJob, RegionResponse, Reply, Request,
     RequestBody, RequestHeader, StoreCore, StoreEffect, StoreEvent, StoreOptions,
     SystemStateMachine, SystemView, SystemViewError, SystemWrites, Workers, write_log,
 };
@@ -303,11 +303,11 @@ impl Cluster {
                 }
                 queue.push_back((
                     id,
-                    StoreEvent::SnapshotSent {
+                    StoreEvent::Notice(Notice::SnapshotSent {
                         region_id,
                         to_peer_id,
                         ok,
-                    },
+                    }),
                 ));
             }
             StoreEffect::Fatal(line) => panic!("store {id}: {line}"),

@@ -48,11 +48,11 @@ fn snapshot_with_damaged_files_is_regenerated() {
         .entry(region)
         .unwrap();
     cluster.deliver_snapshots = true;
-    let failed = StoreEvent::SnapshotSent {
+    let failed = StoreEvent::Notice(Notice::SnapshotSent {
         region_id: region,
         to_peer_id: entry.peer.id,
         ok: false,
-    };
+    });
     cluster.event(leader, failed);
     cluster.until("a later snapshot arrives", |cluster| {
         cluster.stored(away, "b").as_deref() == Some("29")
@@ -81,11 +81,11 @@ fn snapshot_is_resent_after_a_failed_transfer() {
         .entry(region)
         .unwrap();
     for sending in 2..5 {
-        let failed = StoreEvent::SnapshotSent {
+        let failed = StoreEvent::Notice(Notice::SnapshotSent {
             region_id: region,
             to_peer_id: entry.peer.id,
             ok: false,
-        };
+        });
         cluster.event(leader, failed);
         cluster.until("the snapshot is resent", |_| {
             metrics.snapshots_sent.get() == sending

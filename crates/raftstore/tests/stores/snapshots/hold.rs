@@ -50,11 +50,11 @@ fn leader_retains_its_log_while_a_snapshot_transfer_makes_progress() {
     let (mut cluster, region, leader, away, since) = start_stalled_snapshot(|_, _| {});
     let peer = hold_of(&cluster, leader, region).held_for[0].peer;
     for second in 1..=100 {
-        let progress = StoreEvent::SnapshotProgress {
+        let progress = StoreEvent::Notice(Notice::SnapshotProgress {
             region_id: region,
             to_peer_id: peer.id,
             held_bytes: Some(second),
-        };
+        });
         cluster.event(leader, progress);
         cluster.run(SECOND);
     }
@@ -103,11 +103,11 @@ fn log_is_retained_until_the_follower_catches_up_after_its_snapshot() {
     cluster.no_entries_to.insert(away);
     cluster.deliver_snapshots = true;
     let peer = hold_of(&cluster, leader, region).held_for[0].peer;
-    let failed = StoreEvent::SnapshotSent {
+    let failed = StoreEvent::Notice(Notice::SnapshotSent {
         region_id: region,
         to_peer_id: peer.id,
         ok: false,
-    };
+    });
     cluster.event(leader, failed);
     cluster.until("the snapshot is installed", |cluster| {
         truncated(cluster, away, region) >= since

@@ -11,8 +11,8 @@ use strata_proto::metapb::{Peer, Region};
 use strata_proto::raft_serverpb::{PeerState, RaftMessage};
 use strata_proto::stratapb::{SnapshotForm, SnapshotMeta};
 use strata_raftstore::{
-    Error, LocalRegionsCell, RegionJob, RegionResponse, RequestBody, ShardEvent, StoreEffect,
-    StoreEvent, StoreFsm, StoreOptions, StoreRequest, SystemStateMachine, shard_of,
+    Error, LocalRegionsCell, Notice, RegionJob, RegionResponse, RequestBody, ShardEvent,
+    StoreEffect, StoreEvent, StoreFsm, StoreOptions, StoreRequest, SystemStateMachine, shard_of,
 };
 use strata_storage::snapshot::{
     Generated, Generator, Origin, SnapshotError, SnapshotInfo, SnapshotKey, to_raft,

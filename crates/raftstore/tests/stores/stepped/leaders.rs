@@ -130,7 +130,7 @@ fn leaders_report_their_regions() {
     assert_eq!(leaders(&cluster), all, "every five seconds");
     cluster.reports.clear();
     for id in 1..=3 {
-        cluster.event(id, StoreEvent::ReportAll);
+        cluster.event(id, StoreEvent::Notice(Notice::ReportAll));
     }
     assert_eq!(leaders(&cluster), all, "when asked");
 }
@@ -179,7 +179,7 @@ fn store_sends_no_messages_until_it_is_admitted() {
     };
     assert_eq!(sent(&cluster), 0);
     for id in 1..=3 {
-        cluster.event(id, StoreEvent::Admitted(true));
+        cluster.event(id, StoreEvent::Notice(Notice::Admitted(true)));
     }
     cluster.elect_all();
     written(cluster.put("a", "1"));

@@ -20,7 +20,7 @@ fn set_rate(cluster: &mut Cluster, bytes_per_second: Option<usize>) {
     for id in 1..=3 {
         cluster.event(
             id,
-            StoreEvent::WriteRate(bytes_per_second.map(|rate| rate as u64)),
+            StoreEvent::Notice(Notice::WriteRate(bytes_per_second.map(|rate| rate as u64))),
         );
     }
 }

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use strata_proto::raft_serverpb::RaftMessage;
 use strata_proto::stratapb::{AppendCommand, RawSpace, data_command::Body};
 use strata_raftstore::{
-    CommandOutcome, DiskShortage, Error, ReadCommand, RegionResponse, Reply, Request, RequestBody,
-    RequestHeader, Shortages, StoreEvent, StoreOptions,
+    CommandOutcome, DiskShortage, Error, Notice, ReadCommand, RegionResponse, Reply, Request,
+    RequestBody, RequestHeader, Shortages, StoreEvent, StoreOptions,
 };
 use strata_storage::Engines;
 
@@ -30,10 +30,10 @@ const SHORTAGE: DiskShortage = DiskShortage {
 
 /// Returns a `Shortages` event that describes only the store's own disk.
 fn own_shortage(own: Option<DiskShortage>) -> StoreEvent {
-    StoreEvent::Shortages(Box::new(Shortages {
+    StoreEvent::Notice(Notice::Shortages(Box::new(Shortages {
         own,
         ..Shortages::default()
-    }))
+    })))
 }
 
 fn cluster(stores: u64) -> Cluster {

@@ -281,7 +281,7 @@ fn idle_region_with_expired_data_advances_its_clock_once() {
     assert_eq!(round(&cluster, leader, true), (vec![region_id], false));
     assert_eq!(round(&cluster, follower, true), (vec![], false));
     for id in [follower, leader] {
-        cluster.event(id, StoreEvent::AdvanceClock { region_id });
+        cluster.event(id, StoreEvent::Notice(Notice::AdvanceClock { region_id }));
         cluster.run(Duration::from_millis(300));
         let proposals = cluster.nodes[&id].core.metrics().clock_proposals.get();
         assert_eq!(proposals, u64::from(id == leader));

@@ -140,12 +140,12 @@ fn leader_low_on_space_accepts_puts_until_its_store_pauses() {
     let region_id = cluster.region_of(b"a");
     let leader = cluster.leader(region_id).unwrap();
     let shortages = |is_paused| {
-        StoreEvent::Shortages(Box::new(Shortages {
+        StoreEvent::Notice(Notice::Shortages(Box::new(Shortages {
             own: Some(SHORTAGE),
             is_paused,
             with_space: (1..=3).filter(|id| *id != leader).collect(),
             ..Shortages::default()
-        }))
+        })))
     };
     cluster.event(leader, shortages(false));
     written(cluster.put("a", "1"));

@@ -32,7 +32,7 @@ use strata_proto::metapb::Peer;
 use strata_proto::raft_serverpb::RaftMessage;
 use strata_proto::stratapb::{SnapshotFrame, SnapshotMeta, SnapshotReply};
 use strata_raftstore::{
-    RateLimit, ReceiveSlots, SnapshotGrant, StoreHandle, TransferOptions, stop_process,
+    Notice, RateLimit, ReceiveSlots, SnapshotGrant, StoreHandle, TransferOptions, stop_process,
 };
 use strata_storage::snapshot::{FileStore, SnapshotError, SnapshotManager};
 use tokio::runtime::Handle;
@@ -76,12 +76,19 @@ pub(crate) struct AttachedStore {
 
 impl SnapshotStore for AttachedStore {
     fn report_snapshot(&self, region_id: u64, to_peer_id: u64, ok: bool) {
-        self.handle.report_snapshot(region_id, to_peer_id, ok);
+        self.handle.notify(Notice::SnapshotSent {
+            region_id,
+            to_peer_id,
+            ok,
+        });
     }
 
     fn report_snapshot_progress(&self, region_id: u64, to_peer_id: u64, held_bytes: Option<u64>) {
-        self.handle
-            .report_snapshot_progress(region_id, to_peer_id, held_bytes);
+        self.handle.notify(Notice::SnapshotProgress {
+            region_id,
+            to_peer_id,
+            held_bytes,
+        });
     }
 
     fn deliver_snapshot(&self, message: RaftMessage) {

@@ -169,8 +169,7 @@ fn run(cf: Cf, steps: Vec<Step>) -> Result<(), TestCaseError> {
     drop(both.disk);
     let with = OpenWith::new(&options(), false);
     let dir = both.dir.path().join("kv");
-    let reader =
-        RocksEngine::open_read_only(crate::EngineKind::Kv, &dir, None, &options(), with).unwrap();
+    let reader = RocksEngine::open_read_only(EngineKind::Kv, &dir, None, &options(), with).unwrap();
     compare(&both.memory, &reader, cf)
 }
 

@@ -17,8 +17,8 @@ use strata_proto::raft_serverpb::RaftMessage;
 use strata_proto::stratapb::snapshot_reply::Reply;
 use strata_proto::stratapb::{SnapshotFrame, SnapshotReply};
 use strata_raftstore::{
-    JobDone, Received, RegionJob, SnapshotReceiver, SnapshotSender, StoreEvent, TransferOptions,
-    WorkerError,
+    JobDone, Notice, Received, RegionJob, SnapshotReceiver, SnapshotSender, StoreEvent,
+    TransferOptions, WorkerError,
 };
 use strata_storage::snapshot::{MemFiles, SnapshotError, from_raft};
 use strata_storage::{EngineError, Error, read_raft_state};
@@ -129,11 +129,11 @@ impl Cluster {
     ) {
         self.enqueue(
             store,
-            StoreEvent::SnapshotSent {
+            StoreEvent::Notice(Notice::SnapshotSent {
                 region_id,
                 to_peer_id,
                 ok,
-            },
+            }),
         );
     }
 
@@ -253,11 +253,11 @@ impl Cluster {
         if !stream.sender.is_done() {
             if now >= stream.reported + PROGRESS_INTERVAL {
                 stream.reported = now;
-                let event = StoreEvent::SnapshotProgress {
+                let event = StoreEvent::Notice(Notice::SnapshotProgress {
                     region_id: stream.region_id,
                     to_peer_id: stream.to_peer_id,
                     held_bytes: Some(stream.sender.held_bytes()),
-                };
+                });
                 let store = stream.from.0;
                 self.enqueue(store, event);
             }

@@ -16,8 +16,8 @@ use strata_control::{
 use strata_proto::metapb::Region;
 use strata_proto::stratapb::{Pulse, RawSpace, RunRecord, SplitRegionRequest, StoreAccess};
 use strata_raftstore::{
-    Error, KeySample, LocalRegions, LocalRegionsCell, MAX_SPLIT_KEYS, Progress, ReadCommand,
-    RegionResponse, Request, RequestBody, RequestHeader, StoreEvent, StoreMetrics,
+    Error, KeySample, LocalRegions, LocalRegionsCell, MAX_SPLIT_KEYS, Notice, Progress,
+    ReadCommand, RegionResponse, Request, RequestBody, RequestHeader, StoreEvent, StoreMetrics,
 };
 use strata_scheduler::OperatorOutcome;
 use strata_storage::{Engines, MemEngine, ReadView, WriteBatch};
@@ -351,7 +351,7 @@ impl Host for SimHost {
 
 impl Cluster {
     fn on_store_input(&mut self, id: u64, input: StoreInput) {
-        let event = match input {
+        let notice = match input {
             // In a run without scheduling, the scheduler is paused, but it may send steps before
             // the pause takes effect. Drop those steps, because they would conflict with the random
             // membership changes. Keep the steps of requested merges.
@@ -367,14 +367,6 @@ impl Cluster {
                 return self.call_and_forget(id, header.region_id, header.epoch, body);
             }
             StoreInput::Message(message) => return self.inject(id, *message),
-            StoreInput::ReportAll => StoreEvent::ReportAll,
-            StoreInput::Admitted => {
-                self.store_mut(id).was_admitted = true;
-                StoreEvent::Admitted(true)
-            }
-            StoreInput::Liveness(liveness) => StoreEvent::Liveness(Box::new(liveness)),
-            StoreInput::Wake(region) => StoreEvent::Wake(region),
-            StoreInput::Shortages(shortages) => StoreEvent::Shortages(Box::new(shortages)),
             StoreInput::SnapshotSpace(space) => {
                 let core = self.store(id).core.as_ref().expect("the store is live");
                 return core.set_snapshot_space(space);
@@ -383,13 +375,17 @@ impl Cluster {
                 let core = self.store(id).core.as_ref().expect("the store is live");
                 return core.held_logs().set_free_space(bytes);
             }
-            StoreInput::WriteRate(rate) => {
-                StoreEvent::WriteRate(rate.map(|rate| rate / WRITE_RATE_DIVISOR))
+            StoreInput::Notice(Notice::WriteRate(rate)) => {
+                Notice::WriteRate(rate.map(|rate| rate / WRITE_RATE_DIVISOR))
             }
-            StoreInput::Containment(containment) => StoreEvent::Containment(containment),
+            StoreInput::Notice(Notice::Admitted(true)) => {
+                self.store_mut(id).was_admitted = true;
+                Notice::Admitted(true)
+            }
+            StoreInput::Notice(notice) => notice,
             StoreInput::MajorityClock(offset) => return self.store_mut(id).majority_clock = offset,
         };
-        self.enqueue(id, event);
+        self.enqueue(id, StoreEvent::Notice(notice));
     }
 }
 

@@ -7,7 +7,7 @@ use strata_mutator::by_tier;
 use strata_proto::stratapb::MergeAttempt;
 use strata_proto::stratapb::merge_command::Step;
 use strata_raftstore::{
-    Error, InvalidRequest, Liveness, PeerChange, PeerChangeKind, RequestBody, StoreEvent,
+    Error, InvalidRequest, Liveness, Notice, PeerChange, PeerChangeKind, RequestBody, StoreEvent,
 };
 use strata_sim::{
     AttemptResult, CallOptions, Cluster, Crash, FaultKind, Faults, NetworkConditions, Workload,
@@ -141,8 +141,11 @@ fn set_alive(cluster: &mut Cluster, stores: &[u64]) {
     let now = cluster.store(1).clock.now(cluster.now());
     let core = cluster.store_mut(1).core.as_mut().unwrap();
     assert!(
-        core.handle(now, StoreEvent::Liveness(Box::new(liveness)))
-            .is_empty()
+        core.handle(
+            now,
+            StoreEvent::Notice(Notice::Liveness(Box::new(liveness)))
+        )
+        .is_empty()
     );
 }
 

@@ -15,7 +15,7 @@ use strata_checker::txn_history::{CommitKind, CommitRecord};
 use strata_proto::eraftpb::{Entry, MessageType};
 use strata_proto::raft_serverpb::RaftMessage;
 use strata_raftstore::{
-    ApplyTask, LogBatch, RegionResponse, SYSTEM_REGION_ID, StoreEffect, StoreEvent,
+    ApplyTask, LogBatch, Notice, RegionResponse, SYSTEM_REGION_ID, StoreEffect, StoreEvent,
 };
 use strata_sim::{Tap, Tapped};
 use strata_storage::{Cf, Change, WriteBatch, keys};
@@ -208,7 +208,7 @@ impl State {
                     self.line(store, done.region_id(), "worker", &text);
                 }
             }
-            StoreEvent::SnapshotSent { region_id, ok, .. } => {
+            StoreEvent::Notice(Notice::SnapshotSent { region_id, ok, .. }) => {
                 let text = if *ok { "finished" } else { "failed" };
                 self.line(store, *region_id, "stream", text);
             }
