@@ -13,7 +13,6 @@
 
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
-use std::sync::Arc;
 
 use crc32fast::Hasher;
 use strata_keys::successor;
@@ -303,7 +302,7 @@ impl<E: SnapshotEngine> Generator<E> {
         }
         // From now on, the manager counts the files as a complete snapshot, so stop counting them
         // as this generator's bytes.
-        let counted = manager.complete(key, &Arc::new(self.meta.clone()));
+        let counted = manager.complete(key, &self.meta);
         self.generating.forget_bytes();
         Ok(counted)
     }

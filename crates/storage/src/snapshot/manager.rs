@@ -57,9 +57,8 @@ struct State {
 }
 
 struct Complete {
+    /// Shared only with the snapshot's references, so that its count is the number of uses.
     meta: Arc<SnapshotMeta>,
-    /// Number of references held.
-    uses: usize,
     /// Whether the snapshot's files were found to be corrupt. If so, no new references are handed
     /// out.
     damaged: bool,
@@ -67,6 +66,22 @@ struct Complete {
     /// whose stamp is unchanged need not be verified again. Empty if this process has not verified
     /// the files.
     read_back: Vec<Option<FileStamp>>,
+}
+
+impl Complete {
+    fn new(meta: SnapshotMeta) -> Self {
+        Self {
+            meta: Arc::new(meta),
+            damaged: false,
+            read_back: Vec::new(),
+        }
+    }
+
+    /// Returns the number of references held. If it is zero, it stays zero while the manager's
+    /// state is locked, because there is no reference to clone.
+    fn uses(&self) -> usize {
+        Arc::strong_count(&self.meta) - 1
+    }
 }
 
 struct Partial {
@@ -129,7 +144,7 @@ impl State {
 
     /// Unregisters a complete snapshot if it is not in use. The caller must remove the files.
     fn take_complete(&mut self, key: SnapshotKey) -> Option<Unregistered> {
-        self.complete.get(&key).filter(|found| found.uses == 0)?;
+        self.complete.get(&key).filter(|found| found.uses() == 0)?;
         let unregistered = self.complete.remove(&key)?;
         self.removing.insert(key);
         Some((key, unregistered.meta))
@@ -158,14 +173,7 @@ impl<F: FileStore> SnapshotManager<F> {
         let found = scan::scan(&files)?;
         let mut state = State::default();
         for (key, meta) in found.complete {
-            let meta = Arc::new(meta);
-            let complete = Complete {
-                meta,
-                uses: 0,
-                damaged: false,
-                read_back: Vec::new(),
-            };
-            state.complete.insert(key, complete);
+            state.complete.insert(key, Complete::new(meta));
         }
         for (key, meta) in found.partial {
             let partial = Partial {
@@ -195,7 +203,7 @@ impl<F: FileStore> SnapshotManager<F> {
         let key = SnapshotKey::new(Origin::Received, meta);
         let region_id = key.region_id;
         let mut state = self.shared.state.lock();
-        if let Some(complete) = self.refer(&mut state, &key) {
+        if let Some(complete) = self.refer(&state, &key) {
             return Ok(Offered::Complete(complete));
         }
         let taken = state.partial.get(&region_id);
@@ -247,15 +255,11 @@ impl<F: FileStore> SnapshotManager<F> {
     /// Returns a reference to a complete snapshot, or `None` if there is none.
     #[must_use]
     pub fn get(&self, key: &SnapshotKey) -> Option<SnapshotRef<F>> {
-        self.refer(&mut self.shared.state.lock(), key)
+        self.refer(&self.shared.state.lock(), key)
     }
 
-    fn refer(&self, state: &mut State, key: &SnapshotKey) -> Option<SnapshotRef<F>> {
-        let complete = state.complete.get_mut(key)?;
-        if complete.damaged {
-            return None;
-        }
-        complete.uses += 1;
+    fn refer(&self, state: &State, key: &SnapshotKey) -> Option<SnapshotRef<F>> {
+        let complete = state.complete.get(key).filter(|found| !found.damaged)?;
         Some(SnapshotRef::new(self.clone(), *key, complete.meta.clone()))
     }
 
@@ -319,7 +323,7 @@ impl<F: FileStore> SnapshotManager<F> {
         let complete = state.complete.iter().map(|(key, complete)| SnapshotInfo {
             key: *key,
             bytes: total_bytes(&complete.meta),
-            uses: complete.uses,
+            uses: complete.uses(),
             complete: true,
         });
         let partial = state.partial.values().map(|partial| SnapshotInfo {
@@ -402,18 +406,15 @@ impl<F: FileStore> SnapshotManager<F> {
 
     /// Registers a complete snapshot and returns a reference to it. If `key` is already registered,
     /// the existing entry is kept.
-    pub(super) fn complete(&self, key: SnapshotKey, meta: &Arc<SnapshotMeta>) -> SnapshotRef<F> {
+    pub(super) fn complete(&self, key: SnapshotKey, meta: &SnapshotMeta) -> SnapshotRef<F> {
         let mut state = self.shared.state.lock();
         if key.origin == Origin::Received {
             state.partial.remove(&key.region_id);
         }
-        let complete = state.complete.entry(key).or_insert_with(|| Complete {
-            meta: meta.clone(),
-            uses: 0,
-            damaged: false,
-            read_back: Vec::new(),
-        });
-        complete.uses += 1;
+        let complete = state
+            .complete
+            .entry(key)
+            .or_insert_with(|| Complete::new(meta.clone()));
         complete.damaged = false;
         SnapshotRef::new(self.clone(), key, complete.meta.clone())
     }
@@ -442,20 +443,6 @@ impl<F: FileStore> SnapshotManager<F> {
             });
         }
         Ok(())
-    }
-
-    pub(super) fn share(&self, key: &SnapshotKey) {
-        let mut state = self.shared.state.lock();
-        let complete = state.complete.get_mut(key);
-        complete.expect("a snapshot in use is known").uses += 1;
-    }
-
-    pub(super) fn release(&self, key: &SnapshotKey) {
-        let mut state = self.shared.state.lock();
-        let complete = state.complete.get_mut(key);
-        let uses = &mut complete.expect("a snapshot in use is known").uses;
-        assert!(*uses > 0, "{key:?} is released but not in use");
-        *uses -= 1;
     }
 
     pub(super) fn begin_generating(&self) -> Generating<F> {

@@ -19,6 +19,7 @@ use super::name::{Role, SnapshotKey};
 pub const CHUNK_BYTES: usize = 1 << 20;
 
 /// Keeps a complete snapshot's files from being removed. Each clone counts as a separate use.
+#[derive(Clone)]
 pub struct SnapshotRef<F: FileStore> {
     manager: SnapshotManager<F>,
     key: SnapshotKey,
@@ -26,7 +27,7 @@ pub struct SnapshotRef<F: FileStore> {
 }
 
 impl<F: FileStore> SnapshotRef<F> {
-    /// Creates a reference. The caller must already have incremented the snapshot's use count.
+    /// Creates a reference. The manager counts it as a use for as long as it shares `meta`.
     pub(super) fn new(
         manager: SnapshotManager<F>,
         key: SnapshotKey,
@@ -213,19 +214,6 @@ pub(super) fn check_sum<F: FileStore>(
         found,
         expected,
     })
-}
-
-impl<F: FileStore> Clone for SnapshotRef<F> {
-    fn clone(&self) -> Self {
-        self.manager.share(&self.key);
-        Self::new(self.manager.clone(), self.key, self.meta.clone())
-    }
-}
-
-impl<F: FileStore> Drop for SnapshotRef<F> {
-    fn drop(&mut self) {
-        self.manager.release(&self.key);
-    }
 }
 
 impl<F: FileStore> std::fmt::Debug for SnapshotRef<F> {
