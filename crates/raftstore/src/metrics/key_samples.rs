@@ -48,40 +48,20 @@ pub struct KeySamples {
 impl KeySamples {
     /// Counts the keys that a request reads or writes in a region, and samples some of them.
     pub(crate) fn note(&self, region: &Region, body: &RequestBody) {
-        let count = match body {
-            RequestBody::Read(command) => read_keys(command),
-            RequestBody::Write(commands) => commands.iter().map(written_keys).sum(),
-            _ => return,
-        };
-        let first = self.keys.fetch_add(count as u64, Ordering::Relaxed);
-        for position in 0..count {
-            if !is_kept(first.wrapping_add(position as u64)) {
-                continue;
-            }
-            let found = match body {
-                RequestBody::Read(command) => read_key(command, position).map(|key| (key, false)),
-                RequestBody::Write(commands) => {
-                    written_key(commands, position).map(|key| (key, true))
-                }
-                _ => None,
-            };
-            if let Some(((space, key), is_write)) = found {
-                let key = keys::compared_form(space, key);
-                // Skip keys outside the region. A scan may start at the region's end key, and a
-                // reverse scan may start after all keys.
-                if range_contains(&region.start_key, &region.end_key, &key) {
-                    // Copy the key, because it shares its buffer with the whole request message.
-                    let (region_id, key) = (region.id, Bytes::copy_from_slice(&key));
-                    self.keep(KeySample {
-                        region_id,
-                        space: keys::space_of(space),
-                        key,
-                        is_write,
-                        is_first: position == 0,
-                    });
-                }
-            }
+        let is_write = matches!(body, RequestBody::Write(_));
+        let (mut count, mut position) = (0, 0);
+        each_key(body, |_, _| count += 1);
+        if count == 0 {
+            return;
         }
+        let first = self.keys.fetch_add(count, Ordering::Relaxed);
+        each_key(body, |space, key| {
+            if is_kept(first.wrapping_add(position)) {
+                let key = keys::compared_form(space, key);
+                self.keep(region, keys::space_of(space), &key, is_write, position == 0);
+            }
+            position += 1;
+        });
     }
 
     /// Counts the keys of a transactional request, and samples some of them. The gate cannot sample
@@ -96,28 +76,37 @@ impl KeySamples {
         let first = self
             .keys
             .fetch_add(request_keys.len() as u64, Ordering::Relaxed);
-        let positions = request_keys.iter().enumerate();
-        for (position, key) in
-            positions.filter(|(position, _)| is_kept(first.wrapping_add(*position as u64)))
-        {
-            let key = Bytes::from(memcomparable::encode(key));
-            if range_contains(&region.start_key, &region.end_key, &key) {
-                self.keep(KeySample {
-                    region_id: region.id,
+        for (position, key) in (0..).zip(request_keys) {
+            if is_kept(first.wrapping_add(position)) {
+                self.keep(
+                    region,
                     space,
-                    key,
+                    &memcomparable::encode(key),
                     is_write,
-                    is_first: position == 0,
-                });
+                    position == 0,
+                );
             }
         }
     }
 
-    fn keep(&self, sample: KeySample) {
+    fn keep(&self, region: &Region, space: Space, key: &[u8], is_write: bool, is_first: bool) {
+        // Skip keys outside the region. A scan may start at the region's end key, and a reverse
+        // scan may start after all keys.
+        if !range_contains(&region.start_key, &region.end_key, key) {
+            return;
+        }
+        let sample = KeySample {
+            region_id: region.id,
+            space,
+            // Copy the key, because it shares its buffer with the whole request message.
+            key: Bytes::copy_from_slice(key),
+            is_write,
+            is_first,
+        };
         let mut kept = self.kept.lock();
         let (samples, bytes) = &mut *kept;
         if *bytes < BYTES_MAX {
-            *bytes += sample.key.len() + SAMPLE_BYTES;
+            *bytes += key.len() + SAMPLE_BYTES;
             samples.push(sample);
         }
     }
@@ -135,30 +124,48 @@ fn is_kept(number: u64) -> bool {
     number.wrapping_mul(0x9E37_79B9_7F4A_7C15) < u64::MAX / SAMPLED_EVERY
 }
 
-/// Returns the number of keys in a read. A scan counts only its start key.
-fn read_keys(command: &ReadCommand) -> usize {
-    match command {
-        ReadCommand::Get { .. } | ReadCommand::Ttl { .. } | ReadCommand::Scan { .. } => 1,
-        ReadCommand::BatchGet { keys, .. } => keys.len(),
-        ReadCommand::BatchScan { ranges, .. } => ranges.len(),
-        ReadCommand::Checksum { .. } | ReadCommand::Dump { .. } => 0,
+/// Visits the keys that a request reads or writes, in order.
+fn each_key(body: &RequestBody, mut visit: impl FnMut(RawSpace, &Bytes)) {
+    match body {
+        RequestBody::Read(command) => each_read_key(command, visit),
+        RequestBody::Write(commands) => {
+            for command in commands {
+                each_written_key(command, &mut visit);
+            }
+        }
+        _ => {}
     }
 }
 
-fn read_key(command: &ReadCommand, position: usize) -> Option<(RawSpace, &Bytes)> {
+/// A scan counts only its start key.
+fn each_read_key(command: &ReadCommand, mut visit: impl FnMut(RawSpace, &Bytes)) {
     match command {
-        ReadCommand::Get { space, key } | ReadCommand::Ttl { space, key } => Some((*space, key)),
-        ReadCommand::BatchGet { space, keys } => Some((*space, keys.get(position)?)),
-        ReadCommand::Scan { space, start, .. } => Some((*space, start)),
-        ReadCommand::BatchScan { space, ranges, .. } => Some((*space, &ranges.get(position)?.0)),
-        ReadCommand::Checksum { .. } | ReadCommand::Dump { .. } => None,
+        ReadCommand::Get { space, key } | ReadCommand::Ttl { space, key } => visit(*space, key),
+        ReadCommand::Scan { space, start, .. } => visit(*space, start),
+        ReadCommand::BatchGet { space, keys } => {
+            for key in keys {
+                visit(*space, key);
+            }
+        }
+        ReadCommand::BatchScan { space, ranges, .. } => {
+            for range in ranges {
+                visit(*space, &range.0);
+            }
+        }
+        ReadCommand::Checksum { .. } | ReadCommand::Dump { .. } => {}
     }
 }
 
-fn written_keys(command: &DataCommand) -> usize {
+fn each_written_key(command: &DataCommand, mut visit: impl FnMut(RawSpace, &Bytes)) {
     match &command.body {
-        Some(Body::Write(write)) => write.mutations.len(),
-        Some(Body::CompareAndSwap(_) | Body::Append(_) | Body::Add(_)) => 1,
+        Some(Body::Write(write)) => {
+            for mutation in &write.mutations {
+                visit(write.space(), &mutation.key);
+            }
+        }
+        Some(Body::CompareAndSwap(swap)) => visit(swap.space(), &swap.key),
+        Some(Body::Append(append)) => visit(append.space(), &append.key),
+        Some(Body::Add(add)) => visit(add.space(), &add.key),
         Some(
             Body::DeleteRange(_)
             | Body::OpenSession(_)
@@ -166,25 +173,8 @@ fn written_keys(command: &DataCommand) -> usize {
             | Body::Changes(_)
             | Body::Load(_),
         )
-        | None => 0,
+        | None => {}
     }
-}
-
-fn written_key(commands: &[DataCommand], mut position: usize) -> Option<(RawSpace, &Bytes)> {
-    for command in commands {
-        let count = written_keys(command);
-        if position < count {
-            return match &command.body {
-                Some(Body::Write(write)) => Some((write.space(), &write.mutations[position].key)),
-                Some(Body::CompareAndSwap(swap)) => Some((swap.space(), &swap.key)),
-                Some(Body::Append(append)) => Some((append.space(), &append.key)),
-                Some(Body::Add(add)) => Some((add.space(), &add.key)),
-                _ => None,
-            };
-        }
-        position -= count;
-    }
-    None
 }
 
 #[cfg(test)]
