@@ -72,7 +72,7 @@ pub use live_spans::{LiveSpan, ScannedSize, live_spans};
 pub use mem::{Fault, MemDurable, MemEngine, MemSnapshot};
 pub use merge_records::{live_region_state, merge_status, read_live_region, supersedes};
 pub use open_files::{LostFile, OpenFiles};
-pub use peer_storage::{FetchedLog, LogFetch, PeerStorage, PeerStorageOptions};
+pub use peer_storage::{ENTRY_CACHE_BYTES_MAX, FetchedLog, LogFetch, PeerStorage};
 pub use priority::lower_thread_priority;
 pub use raft_db::RaftDbEngine;
 pub use raft_log::{LogDamage, LogError, RaftLogEngine};

@@ -39,7 +39,7 @@ use strata_proto::eraftpb::MessageType;
 use strata_proto::metapb::{Peer as PeerMeta, Region};
 use strata_proto::raft_serverpb::RaftMessage;
 use strata_storage::snapshot::overlaps;
-use strata_storage::{Durability, Engine, PeerStorage, PeerStorageOptions};
+use strata_storage::{Durability, Engine, PeerStorage};
 
 use crate::admin::merge::leftover::superseded_by;
 use crate::local_regions::{LocalRegions, PeerView, find_peer, find_peer_on};
@@ -453,8 +453,7 @@ impl<E: Engine> Shard<E> {
             let written = self.engines.raft.write(&forgotten, Durability::Unsynced);
             written.unwrap_or_else(|error| stop(&error));
         }
-        let storage_options = PeerStorageOptions::default();
-        let storage = PeerStorage::open(&self.engines, region.clone(), peer.id, &storage_options)
+        let storage = PeerStorage::open(&self.engines, region.clone(), peer.id)
             .unwrap_or_else(|error| stop(&error));
         let mut created = Peer::new(&self.options, Arc::new(region), peer, storage, view, now)
             .unwrap_or_else(|error| stop(&error));

@@ -32,8 +32,8 @@ use strata_storage::snapshot::{
     SnapshotEngine, SnapshotError, SnapshotManager, overlaps, recover_install,
 };
 use strata_storage::{
-    Durability, Engine, Engines, PeerStorage, PeerStorageOptions, merge_status,
-    read_all_region_states, read_apply_state, read_region_state,
+    Durability, Engine, Engines, PeerStorage, merge_status, read_all_region_states,
+    read_apply_state, read_region_state,
 };
 
 use crate::apply::ApplyShard;
@@ -471,12 +471,7 @@ impl<E: SnapshotEngine> StoreFsm<E> {
                 .write(batch, Durability::Synced)
                 .map_err(strata_storage::Error::from)?;
         }
-        let mut storage = PeerStorage::open(
-            engines,
-            (**region).clone(),
-            own.id,
-            &PeerStorageOptions::default(),
-        )?;
+        let mut storage = PeerStorage::open(engines, (**region).clone(), own.id)?;
         if recovered.is_some() {
             storage.resume_applying();
         }

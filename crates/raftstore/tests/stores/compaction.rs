@@ -14,9 +14,9 @@ use strata_proto::stratapb::RaftApplyState;
 use strata_raft::Storage as _;
 use strata_raftstore::{JobDone, LogGcWorker, RegionJob, StoreEffect, StoreEvent, StoreOptions};
 use strata_storage::{
-    Cf, Direction, Durability, Engine, Engines, Error, MemEngine, PeerStorage, PeerStorageOptions,
-    ReadView, StartCheckError, WriteBatch, keys, read_apply_state, write_apply_state,
-    write_raft_state, write_region_state,
+    Cf, Direction, Durability, Engine, Engines, Error, MemEngine, PeerStorage, ReadView,
+    StartCheckError, WriteBatch, keys, read_apply_state, write_apply_state, write_raft_state,
+    write_region_state,
 };
 
 const REGION: u64 = 7;
@@ -324,8 +324,7 @@ fn crash_rule_atomic_flush_precedes_log_deletion() {
 }
 
 fn open(engines: &Engines<MemEngine>) -> Result<PeerStorage<MemEngine>, Error> {
-    let options = PeerStorageOptions::default();
-    PeerStorage::load(engines, REGION, PEER, &options).map(|storage| storage.unwrap())
+    PeerStorage::load(engines, REGION, PEER).map(|storage| storage.unwrap())
 }
 
 /// If the worker's sync fails, it returns a fatal error that names the region.

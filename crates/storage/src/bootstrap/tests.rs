@@ -8,7 +8,7 @@ use super::*;
 use crate::engine::{Durability, Engine, EngineKind, Engines, ReadView};
 use crate::error::{Error, IdentError};
 use crate::mem::{Fault, MemEngine};
-use crate::peer_storage::{PeerStorage, PeerStorageOptions};
+use crate::peer_storage::PeerStorage;
 use crate::region_records::read_all_region_states;
 use crate::{Cf, WriteBatch, keys};
 
@@ -127,8 +127,7 @@ fn bootstrap_writes_only_this_stores_replicas() {
     for region in layout {
         let own = region.peers.iter().find(|peer| peer.store_id == 2);
         let id = own.map_or(0, |peer| peer.id);
-        let loaded =
-            PeerStorage::load(&engines, region.id, id, &PeerStorageOptions::default()).unwrap();
+        let loaded = PeerStorage::load(&engines, region.id, id).unwrap();
         assert_eq!(loaded.is_some(), own.is_some());
         let Some(storage) = loaded else { continue };
         count += 1;

@@ -14,7 +14,7 @@ use tempfile::TempDir;
 use super::*;
 use crate::bootstrap::{ClusterSpec, token_hash};
 use crate::engine::{Cf, Durability, Engine, ReadView};
-use crate::{PeerStorage, PeerStorageOptions, WriteBatch, keys};
+use crate::{PeerStorage, WriteBatch, keys};
 
 fn options() -> EngineOptions {
     EngineOptions {
@@ -121,12 +121,7 @@ fn reopening_a_data_dir_preserves_its_contents() {
     assert!(again.ident().unwrap().admitted);
     assert_eq!(again.path(), dir.path());
     let layout = bootstrap::layout_of_ident(again.ident().unwrap()).unwrap();
-    let storage = PeerStorage::load(
-        again.engines(),
-        2,
-        layout[1].peers[0].id,
-        &PeerStorageOptions::default(),
-    );
+    let storage = PeerStorage::load(again.engines(), 2, layout[1].peers[0].id);
     assert_eq!(storage.unwrap().unwrap().region(), &layout[1]);
     let notes = fs::read_to_string(dir.path().join("notes.txt")).unwrap();
     assert_eq!(notes, "left alone");

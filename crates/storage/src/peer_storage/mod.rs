@@ -49,20 +49,8 @@ use fetch::Fetches;
 pub use fetch::{FetchedLog, LogFetch};
 use snapshot::SnapshotState;
 
-/// Settings of a [`PeerStorage`].
-#[derive(Clone, Copy, Debug)]
-pub struct PeerStorageOptions {
-    /// Size limit of each replica's entry cache. Entries that are not yet applied may exceed it.
-    pub entry_cache_bytes_max: u64,
-}
-
-impl Default for PeerStorageOptions {
-    fn default() -> Self {
-        Self {
-            entry_cache_bytes_max: 1 << 20,
-        }
-    }
-}
+/// Size limit of each replica's entry cache. Entries that are not yet applied may exceed it.
+pub const ENTRY_CACHE_BYTES_MAX: u64 = 1 << 20;
 
 /// Log and state of one replica of a region.
 pub struct PeerStorage<E: Engine> {
@@ -75,6 +63,7 @@ pub struct PeerStorage<E: Engine> {
     last_term: u64,
     apply_state: RaftApplyState,
     cache: EntryCache,
+    /// [`ENTRY_CACHE_BYTES_MAX`], unless a test lowers it.
     cache_bytes_max: u64,
     /// The batches of entries that the log writer has not yet reported as synced, oldest first.
     /// Each element holds a batch's Ready number and the index of that batch's first entry.
@@ -95,18 +84,13 @@ impl<E: Engine> PeerStorage<E> {
     ///
     /// # Errors
     /// The errors of [`PeerStorage::open`].
-    pub fn load(
-        engines: &Engines<E>,
-        region_id: u64,
-        peer_id: u64,
-        options: &PeerStorageOptions,
-    ) -> Result<Option<Self>, Error> {
+    pub fn load(engines: &Engines<E>, region_id: u64, peer_id: u64) -> Result<Option<Self>, Error> {
         let Some(state) = read_region_state(&engines.kv, region_id)? else {
             return Ok(None);
         };
         match (state.state(), state.region) {
             (PeerState::Tombstone, _) | (_, None) => Ok(None),
-            (_, Some(region)) => Self::open(engines, region, peer_id, options).map(Some),
+            (_, Some(region)) => Self::open(engines, region, peer_id).map(Some),
         }
     }
 
@@ -122,12 +106,7 @@ impl<E: Engine> PeerStorage<E> {
     /// # Errors
     /// `StartCheck` if state is missing (rule `start-check`), `CorruptRecord`, `CorruptEntry`, or
     /// an engine error. The process must not continue to use the region.
-    pub fn open(
-        engines: &Engines<E>,
-        region: Region,
-        peer_id: u64,
-        options: &PeerStorageOptions,
-    ) -> Result<Self, Error> {
+    pub fn open(engines: &Engines<E>, region: Region, peer_id: u64) -> Result<Self, Error> {
         let checked = start_check::check(engines, region.id)?;
         Ok(Self {
             engines: engines.clone(),
@@ -138,7 +117,7 @@ impl<E: Engine> PeerStorage<E> {
             last_term: checked.last.term,
             apply_state: checked.apply_state,
             cache: EntryCache::default(),
-            cache_bytes_max: options.entry_cache_bytes_max,
+            cache_bytes_max: ENTRY_CACHE_BYTES_MAX,
             unpersisted: VecDeque::new(),
             log_bytes: checked.log_bytes,
             snapshot: RefCell::default(),

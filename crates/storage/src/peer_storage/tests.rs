@@ -93,8 +93,7 @@ fn write_raft(engines: &Engines<MemEngine>, last: u64, hard: HardState, log: &[(
 }
 
 fn load(engines: &Engines<MemEngine>) -> Result<PeerStorage<MemEngine>, Error> {
-    let options = PeerStorageOptions::default();
-    let loaded = PeerStorage::load(engines, REGION, PEER, &options)?;
+    let loaded = PeerStorage::load(engines, REGION, PEER)?;
     Ok(loaded.expect("the region is known"))
 }
 
@@ -307,8 +306,7 @@ fn snapshot_is_temporarily_unavailable_until_generated() {
 #[test]
 fn load_returns_none_for_a_tombstone_or_unknown_region() {
     let engines = MemEngine::new_pair();
-    let options = PeerStorageOptions::default();
-    let load = |engines| PeerStorage::load(engines, REGION, PEER, &options).unwrap();
+    let load = |engines| PeerStorage::load(engines, REGION, PEER).unwrap();
     assert!(load(&engines).is_none());
     let mut kv = WriteBatch::new();
     let tombstone = RegionLocalState {

@@ -23,9 +23,9 @@ use crate::bootstrap::{ClusterSpec, layout_of_ident, read_ident, write_bootstrap
 use crate::error::{Error, RecordError};
 use crate::record::{self, RecordKind};
 use crate::{
-    Cf, Direction, Durability, Engine, Engines, MemEngine, PeerStorage, PeerStorageOptions,
-    ReadView, WriteBatch, keys, may_drop, raw_value, read_all_region_states, region_checksum,
-    write_apply_state, write_raft_state, write_region_state,
+    Cf, Direction, Durability, Engine, Engines, MemEngine, PeerStorage, ReadView, WriteBatch, keys,
+    may_drop, raw_value, read_all_region_states, region_checksum, write_apply_state,
+    write_raft_state, write_region_state,
 };
 
 const REGION: u64 = 7;
@@ -377,8 +377,7 @@ fn fuzz_opening_and_reading_a_damaged_log() {
         }
         let _ = read_all_region_states(&engines.kv);
         let _ = region_checksum(&engines.kv, &region(), mutator.number());
-        let options = PeerStorageOptions::default();
-        match PeerStorage::load(&engines, REGION, 71, &options) {
+        match PeerStorage::load(&engines, REGION, 71) {
             Err(error) => {
                 assert!(error.is_fatal(), "{error}");
                 refused += 1;

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use strata_proto::eraftpb::{Entry, HardState};
 use strata_raft::Storage;
 use strata_storage::bootstrap::{ClusterSpec, peer_id, write_bootstrap};
-use strata_storage::{MemEngine, PeerStorage, PeerStorageOptions, WriteBatch};
+use strata_storage::{MemEngine, PeerStorage, WriteBatch};
 
 use crate::paths::{HotPath, check_count};
 
@@ -39,8 +39,7 @@ impl PeerLog {
         let regions = spec.layout();
         write_bootstrap(&engines, &spec.ident(1, 1), &regions)?;
         let region_id = regions[1].id;
-        let options = PeerStorageOptions::default();
-        let storage = PeerStorage::load(&engines, region_id, peer_id(region_id, 0), &options)?
+        let storage = PeerStorage::load(&engines, region_id, peer_id(region_id, 0))?
             .context("the layout has no such region")?;
         Ok(Self {
             first: storage.last().index + 1,

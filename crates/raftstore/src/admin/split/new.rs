@@ -1,6 +1,6 @@
 //! The peers of the regions that a split creates.
 
-use strata_storage::{Engine, PeerStorage, PeerStorageOptions};
+use strata_storage::{Engine, PeerStorage};
 
 use crate::message::apply::ApplyTask;
 use crate::message::split::NewPeer;
@@ -29,8 +29,7 @@ impl<E: Engine> Shard<E> {
         let stop = |error: &dyn std::fmt::Display| -> ! {
             panic!("region {region_id}: its peer cannot start after the split: {error}")
         };
-        let options = PeerStorageOptions::default();
-        let storage = PeerStorage::open(&self.engines, (*region).clone(), peer.id, &options)
+        let storage = PeerStorage::open(&self.engines, (*region).clone(), peer.id)
             .unwrap_or_else(|error| stop(&error));
         let state = *storage.apply_state();
         let mut new_peer = Peer::new(&self.options, region.clone(), peer, storage, view, now)

@@ -103,7 +103,7 @@ fn unreadable_apply_state_is_reported_as_damage_at_startup() {
     bootstrap::write_bootstrap(&engines, &spec.ident(1, 42), &spec.layout()).unwrap();
     let key = keys::apply_state(2);
     (engines.kv).corrupt(Cf::Raft, &key, &[&key[..], &[0]].concat());
-    let loaded = PeerStorage::load(&engines, 2, 1, &PeerStorageOptions::default());
+    let loaded = PeerStorage::load(&engines, 2, 1);
     assert!(loaded.is_err_and(|error| error.is_damage()));
 }
 

@@ -75,14 +75,12 @@ fn crash_rule_synced_and_applied_entries_survive_power_cuts() {
 #[test]
 fn crash_rule_hard_state_is_kept_after_a_power_cut() {
     let engines = MemEngine::new_pair();
-    let options = PeerStorageOptions::default();
     let unknown = Region {
         id: REGION,
         ..Region::default()
     };
-    let open = |engines: &Engines<MemEngine>| {
-        PeerStorage::open(engines, unknown.clone(), PEER, &options).unwrap()
-    };
+    let open =
+        |engines: &Engines<MemEngine>| PeerStorage::open(engines, unknown.clone(), PEER).unwrap();
     let mut storage = open(&engines);
     assert!(!storage.is_initialized());
     assert_eq!(storage.hard_state(), &HardState::default());
@@ -194,8 +192,7 @@ fn crash_rule_new_split_region_opens_if_its_raft_state_is_missing_or_has_only_a_
             write_raft_state(&mut batch, part.id, &state);
             engines.raft.write(&batch, Durability::Synced).unwrap();
         }
-        let options = PeerStorageOptions::default();
-        PeerStorage::open(&engines, part.clone(), PEER, &options)
+        PeerStorage::open(&engines, part.clone(), PEER)
     };
     let first = crate::bootstrap::first_apply_state(77);
     let silent = open(None, first).unwrap();
@@ -227,8 +224,7 @@ fn crash_rule_start_check_detects_a_lost_engine() {
     );
     let engines = MemEngine::new_pair();
     write_raft(&engines, 5, hard_state(5, 0, 3), &[(4, 4), (5, 5)]);
-    let options = PeerStorageOptions::default();
-    let error = PeerStorage::open(&engines, region(), PEER, &options).unwrap_err();
+    let error = PeerStorage::open(&engines, region(), PEER).unwrap_err();
     let cause = StartCheckError::MissingApplyState { last: 5 };
     assert_eq!(
         error,

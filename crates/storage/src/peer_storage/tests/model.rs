@@ -45,9 +45,10 @@ proptest! {
     #[test]
     fn peer_storage_entries_match_a_plain_list(steps in steps()) {
         let (mut engines, _) = three_four_five();
-        let options = PeerStorageOptions { entry_cache_bytes_max: 60 };
         let open = |engines: &Engines<MemEngine>| {
-            PeerStorage::load(engines, REGION, PEER, &options).unwrap().unwrap()
+            let mut storage = PeerStorage::load(engines, REGION, PEER).unwrap().unwrap();
+            storage.cache_bytes_max = 60;
+            storage
         };
         let mut storage = open(&engines);
         let start = vec![(4, 4), (5, 5)];

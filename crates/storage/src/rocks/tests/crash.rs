@@ -24,7 +24,7 @@ use crate::disk::DiskEngine;
 use crate::engine::{Cf, Durability, Engine, EngineError, EngineKind, Engines, ReadView};
 use crate::error::{Error, StartCheckError};
 use crate::keys;
-use crate::peer_storage::{PeerStorage, PeerStorageOptions};
+use crate::peer_storage::PeerStorage;
 use crate::raft_log::LogError;
 use crate::region_records::{write_apply_state, write_region_state};
 use crate::rocks::OpenError;
@@ -322,8 +322,7 @@ fn open_both(dirs: &(TempDir, TempDir)) -> Result<Engines<DiskEngine>, OpenError
 }
 
 fn load(engines: &Engines<DiskEngine>) -> Result<PeerStorage<DiskEngine>, Error> {
-    let options = PeerStorageOptions::default();
-    let loaded = PeerStorage::load(engines, REGION, 1, &options)?;
+    let loaded = PeerStorage::load(engines, REGION, 1)?;
     Ok(loaded.expect("the region is known"))
 }
 

@@ -5,7 +5,7 @@ use strata_proto::eraftpb::Entry;
 use strata_proto::raft_serverpb::RaftLocalState;
 
 use super::*;
-use crate::peer_storage::{PeerStorage, PeerStorageOptions};
+use crate::peer_storage::PeerStorage;
 use crate::region_records::{read_raft_state, write_raft_state};
 use crate::{Error, StartCheckError};
 use prost::Message;
@@ -128,8 +128,7 @@ fn recover(node: &Node) -> bool {
 }
 
 fn load(node: &Node) -> Result<PeerStorage<MemEngine>, Error> {
-    let options = PeerStorageOptions::default();
-    PeerStorage::load(&node.engines, REGION, 71, &options).map(Option::unwrap)
+    PeerStorage::load(&node.engines, REGION, 71).map(Option::unwrap)
 }
 
 fn assert_installed(node: &Node, sender: &MemEngine, context: &str) {

@@ -17,7 +17,7 @@ use strata_raftstore::SYSTEM_REGION_ID;
 use strata_storage::bootstrap::BOOTSTRAP_INDEX;
 use strata_storage::snapshot::Origin;
 use strata_storage::{
-    Cf, Direction, EngineKind, Engines, MemEngine, PeerStorageOptions, ReadView, keys,
+    Cf, Direction, ENTRY_CACHE_BYTES_MAX, EngineKind, Engines, MemEngine, ReadView, keys,
     read_apply_state, read_raft_state, read_region_state,
 };
 
@@ -332,7 +332,7 @@ pub fn check_released(cluster: &Cluster) -> Vec<Violation> {
 /// Checks a store's entry caches. Returns a description of each cache that exceeds its limit or
 /// holds truncated entries.
 fn oversized_caches(store: &SimStore) -> impl Iterator<Item = String> {
-    let bytes_max = PeerStorageOptions::default().entry_cache_bytes_max;
+    let bytes_max = ENTRY_CACHE_BYTES_MAX;
     store.peers().filter_map(move |peer| {
         let storage = peer.raft().storage();
         let (bytes, first) = (storage.cached_bytes(), storage.cached_first_index());
