@@ -92,12 +92,15 @@ pub enum ReportRefused {
 }
 
 impl RegionDirectory {
-    /// Creates a directory of these regions, except region 1. If an ID repeats, the last region
-    /// wins.
+    /// Creates a directory of these regions, except region 1, without checking them. Their IDs
+    /// must differ.
     pub fn new(regions: impl IntoIterator<Item = Region>) -> Self {
         let mut directory = RegionDirectory::default();
         for region in regions {
-            directory.insert(region);
+            if region.id != SYSTEM_REGION_ID {
+                directory.insert_by_id(region.clone());
+                directory.insert_range(region);
+            }
         }
         directory
     }
@@ -325,30 +328,6 @@ impl RegionDirectory {
         changes
     }
 
-    /// Removes a region and its range. Use this only for records written below cluster level 2,
-    /// where each region has exactly one range.
-    pub(crate) fn remove(&mut self, region_id: u64) {
-        if let Some(region) = self.by_id.remove(&region_id)
-            && self
-                .ranges
-                .get(&region.start_key)
-                .is_some_and(|range| range.id == region_id)
-        {
-            self.ranges.remove(&region.start_key);
-        }
-    }
-
-    /// Inserts a region without checking it, replacing any region with the same ID.
-    pub(crate) fn insert(&mut self, region: Region) {
-        if region.id == SYSTEM_REGION_ID {
-            return;
-        }
-        self.remove(region.id);
-        let region = Arc::new(region);
-        self.ranges.insert(region.start_key.clone(), region.clone());
-        self.by_id.insert(region.id, region);
-    }
-
     /// Adds a region to the index by ID, but not to the index by key.
     pub(crate) fn insert_by_id(&mut self, region: Region) {
         if region.id != SYSTEM_REGION_ID {
@@ -451,18 +430,9 @@ pub(crate) mod tests {
 
     #[test]
     fn previous_region_is_not_found_across_a_gap() {
-        let mut directory = three();
-        directory.remove(3);
+        let directory = RegionDirectory::new([region(2, "", "g", 1, 1), region(4, "p", "", 1, 1)]);
         assert_eq!(directory.find(b"h"), None);
         assert_eq!(directory.previous(b"z"), None);
-    }
-
-    #[test]
-    fn removing_a_region_keeps_another_with_the_same_start_key() {
-        let mut directory = three();
-        directory.insert(region(5, "g", "k", 2, 2));
-        directory.remove(3);
-        assert_eq!(directory.find(b"h").map(|region| region.id), Some(5));
     }
 
     #[test]

@@ -230,10 +230,7 @@ pub(crate) fn load_directory(
     view: &dyn SystemView,
     bootstrap: &[Region],
 ) -> Result<RegionDirectory, SystemViewError> {
-    if !has_ranges(view)? {
-        return load_without_ranges(view, bootstrap);
-    }
-    let mut directory = RegionDirectory::default();
+    // A record supersedes the region's bootstrap state.
     let mut known: BTreeMap<u64, Region> = bootstrap
         .iter()
         .map(|region| (region.id, region.clone()))
@@ -245,6 +242,11 @@ pub(crate) fn load_directory(
         };
         Ok(())
     })?;
+    // Range records exist only from cluster level 2. Until then, each region has exactly one range.
+    if !has_ranges(view)? {
+        return Ok(RegionDirectory::new(known.into_values()));
+    }
+    let mut directory = RegionDirectory::default();
     known
         .into_values()
         .for_each(|region| directory.insert_by_id(region));
@@ -341,30 +343,6 @@ fn load_ranges(
 fn decode_region(id: u64, value: &[u8]) -> Result<Region, SystemViewError> {
     Region::decode(value)
         .map_err(|error| SystemViewError(format!("the record of region {id}: {error}")))
-}
-
-/// Loads the directory by applying the region records to the bootstrap layout. This is used while
-/// there are no range records, which exist only from cluster level 2.
-fn load_without_ranges(
-    view: &dyn SystemView,
-    bootstrap: &[Region],
-) -> Result<RegionDirectory, SystemViewError> {
-    let mut directory = RegionDirectory::new(bootstrap.iter().cloned());
-    let mut changed = Vec::new();
-    visit(view, REGION_PREFIX, |id, value| {
-        // A record supersedes the region's bootstrap state. First remove every region that has a
-        // record, and only then insert the recorded states. Otherwise an old range could hide a new
-        // range with the same start key.
-        directory.remove(id);
-        if !value.is_empty() {
-            changed.push(decode_region(id, value)?);
-        }
-        Ok(())
-    })?;
-    for region in changed {
-        directory.insert(region);
-    }
-    Ok(directory)
 }
 
 /// Visits all records with this prefix, passing each one's ID and value.
