@@ -10,11 +10,13 @@
 //! A record that fails the check causes an [`Error::CorruptRecord`] with its kind and key, and the
 //! process stops rather than serve wrong data.
 
+use std::ops::ControlFlow;
+
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
 
 use crate::batch::WriteBatch;
-use crate::engine::{Cf, ReadView};
+use crate::engine::{Cf, Direction, ReadView};
 pub use crate::error::RecordKind;
 use crate::error::{Error, RecordError};
 
@@ -80,6 +82,25 @@ pub fn get<M: Message + Default>(
         None => Ok(None),
         Some(stored) => decode(kind, key, &stored).map(Some),
     }
+}
+
+/// Reads all records in `start..end`, in key order.
+///
+/// # Errors
+/// Engine errors and `CorruptRecord`.
+pub fn get_all<M: Message + Default>(
+    view: &(impl ReadView + ?Sized),
+    cf: Cf,
+    kind: RecordKind,
+    (start, end): (Vec<u8>, Vec<u8>),
+) -> Result<Vec<M>, Error> {
+    let mut records = Vec::new();
+    let mut visit = |key: &[u8], value: &[u8]| {
+        records.push(decode(kind, key, &Bytes::copy_from_slice(value)));
+        ControlFlow::Continue(())
+    };
+    view.scan(cf, &start, Some(&end), Direction::Forward, &mut visit)?;
+    records.into_iter().collect()
 }
 
 fn checksum(key: &[u8], body: &[u8]) -> u32 {

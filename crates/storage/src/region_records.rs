@@ -3,9 +3,6 @@
 //! Each kind of record is read and written through its own functions, so that its key, column
 //! family and `RecordKind` are specified only here.
 
-use std::ops::ControlFlow;
-
-use bytes::Bytes;
 use strata_proto::metapb::{PeerRole, Region};
 use strata_proto::raft_serverpb::{RaftLocalState, RegionLocalState};
 use strata_proto::stratapb::RaftApplyState;
@@ -13,7 +10,7 @@ use strata_proto::stratapb::RaftApplyState;
 use strata_proto::eraftpb::ConfState;
 
 use crate::batch::WriteBatch;
-use crate::engine::{Cf, Direction, Engine, ReadView};
+use crate::engine::{Cf, Engine, ReadView};
 use crate::error::Error;
 use crate::keys;
 use crate::record::{self, RecordKind};
@@ -95,27 +92,8 @@ pub fn write_region_state(batch: &mut WriteBatch, state: &RegionLocalState) {
 /// # Errors
 /// Engine errors and `CorruptRecord`.
 pub fn read_all_region_states(kv: &impl ReadView) -> Result<Vec<RegionLocalState>, Error> {
-    let (start, end) = keys::all_region_states_range();
-    let mut states = Vec::new();
-    let mut failed = None;
-    let mut visit = |key: &[u8], value: &[u8]| {
-        let stored = Bytes::copy_from_slice(value);
-        match record::decode(RecordKind::RegionLocalState, key, &stored) {
-            Ok(state) => {
-                states.push(state);
-                ControlFlow::Continue(())
-            }
-            Err(error) => {
-                failed = Some(error);
-                ControlFlow::Break(())
-            }
-        }
-    };
-    kv.scan(Cf::Raft, &start, Some(&end), Direction::Forward, &mut visit)?;
-    match failed {
-        Some(error) => Err(error),
-        None => Ok(states),
-    }
+    let range = keys::all_region_states_range();
+    record::get_all(kv, Cf::Raft, RecordKind::RegionLocalState, range)
 }
 
 /// Derives the Raft membership from the roles of a region's peers.

@@ -2,14 +2,10 @@
 //! own admission, and the runs.
 
 use std::collections::BTreeMap;
-use std::ops::ControlFlow;
 
-use bytes::Bytes;
 use strata_proto::stratapb::{ClusterDecisions, RunRecord, StoreIncarnation};
 use strata_storage::record::{self, RecordKind};
-use strata_storage::{
-    Cf, Direction, Durability, Engine, Engines, ReadView, WriteBatch, bootstrap, keys,
-};
+use strata_storage::{Cf, Durability, Engine, Engines, ReadView, WriteBatch, bootstrap, keys};
 
 /// The value of `StoreIdent::api_v1` for a cluster that was bootstrapped with raw API v1 keys.
 pub const BOOTSTRAPPED_RAW: u32 = 1;
@@ -119,18 +115,11 @@ pub fn mark_new_cluster(records: &dyn Records) -> Result<(), String> {
 
 /// Reads the recorded incarnations of the other stores, by store ID.
 pub(super) fn read_incarnations(kv: &dyn ReadView) -> Result<BTreeMap<u64, u64>, String> {
-    let (start, end) = keys::store_incarnation_range();
-    let mut records = Vec::new();
-    let mut visit = |key: &[u8], value: &[u8]| {
-        let value = Bytes::copy_from_slice(value);
-        records.push(record::decode(RecordKind::StoreIncarnation, key, &value));
-        ControlFlow::Continue(())
-    };
-    let scanned = kv.scan(Cf::Raft, &start, Some(&end), Direction::Forward, &mut visit);
-    scanned.map_err(|error| error.to_string())?;
+    let range = keys::store_incarnation_range();
+    let records = record::get_all(kv, Cf::Raft, RecordKind::StoreIncarnation, range);
+    let records = records.map_err(|error| error.to_string())?;
     let entry = |found: StoreIncarnation| (found.store_id, found.incarnation);
-    let entries = records.into_iter().map(|found| found.map(entry));
-    (entries.collect::<Result<_, _>>()).map_err(|error| error.to_string())
+    Ok(records.into_iter().map(entry).collect())
 }
 
 pub(super) fn write_incarnation(
