@@ -16,7 +16,8 @@ use strata_proto::stratapb::{
     DeleteRangeCommand, EngineChange, LoadCommand, Mutation, OpenSessionCommand, RawSpace,
     SessionOperation, SystemCommand, WriteCommand, data_command::Body,
 };
-use strata_storage::{Engine, keys, raw_value};
+use strata_storage::raw_value::{self, RawValue};
+use strata_storage::{Engine, keys};
 
 use crate::apply::overlay::Overlay;
 use crate::apply::sessions::{SessionContext, SessionDecision, SessionTable, session_id};
@@ -44,12 +45,6 @@ pub(crate) struct CommandContext<'a, E> {
     /// command fails. If false, the replica halts. The flag is true only if the region has a single
     /// replica and the entry is certainly not being replayed after a restart.
     pub may_skip: bool,
-}
-
-/// A value that has not expired according to the region clock.
-struct LiveValue {
-    value: Bytes,
-    expires_at_ms: Option<u64>,
 }
 
 /// Executes the command at position `position` in the entry. A session command is executed at most
@@ -315,7 +310,7 @@ impl<E: Engine> CommandContext<'_, E> {
     }
 
     /// Returns a key's value after all earlier commands, unless it has expired.
-    fn live(&mut self, space: RawSpace, key: &[u8]) -> Result<Option<LiveValue>, ApplyError> {
+    fn live(&mut self, space: RawSpace, key: &[u8]) -> Result<Option<RawValue<Bytes>>, ApplyError> {
         let stored = self.stored(space, key)?;
         self.alive(stored)
     }
@@ -333,7 +328,7 @@ impl<E: Engine> CommandContext<'_, E> {
         Ok(stored.map_err(ReadError::from)?)
     }
 
-    fn alive(&self, stored: Option<Bytes>) -> Result<Option<LiveValue>, ApplyError> {
+    fn alive(&self, stored: Option<Bytes>) -> Result<Option<RawValue<Bytes>>, ApplyError> {
         let Some(stored) = stored else {
             return Ok(None);
         };
@@ -342,10 +337,7 @@ impl<E: Engine> CommandContext<'_, E> {
             cause,
         })?;
         let live = !decoded.is_expired(self.clock_ms);
-        Ok(live.then_some(LiveValue {
-            value: decoded.value,
-            expires_at_ms: decoded.expires_at_ms,
-        }))
+        Ok(live.then_some(decoded))
     }
 
     /// Returns a `KeyNotInRegion` outcome if the key is outside the region.

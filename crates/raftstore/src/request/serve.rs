@@ -108,12 +108,6 @@ pub(crate) fn serve_raw(
     })
 }
 
-/// Whether a value is visible to a read.
-enum Visibility<V> {
-    Visible { value: V, ttl_seconds: u64 },
-    Expired,
-}
-
 struct Reader<'a, V> {
     view: &'a V,
     region: &'a Region,
@@ -248,10 +242,7 @@ impl<V: ReadView> Reader<'_, V> {
             return Ok(None);
         };
         let decoded = raw_value::decode_bytes(&stored).map_err(|cause| self.damaged(cause))?;
-        Ok(match self.check_expiry(decoded)? {
-            Visibility::Visible { value, ttl_seconds } => Some((value, ttl_seconds)),
-            Visibility::Expired => None,
-        })
+        self.check_expiry(decoded)
     }
 
     fn scan(
@@ -366,11 +357,9 @@ impl<V: ReadView> Reader<'_, V> {
                     .map_err(|broken| self.damaged(broken))
                     .and_then(|decoded| self.check_expiry(decoded));
                 match seen {
-                    Ok(Visibility::Visible { value, ttl_seconds }) => {
-                        visit(&key, value, ttl_seconds)
-                    }
-                    Ok(Visibility::Expired) if self.clock_behind.get() => ControlFlow::Break(()),
-                    Ok(Visibility::Expired) => ControlFlow::Continue(()),
+                    Ok(Some((value, ttl_seconds))) => visit(&key, value, ttl_seconds),
+                    Ok(None) if self.clock_behind.get() => ControlFlow::Break(()),
+                    Ok(None) => ControlFlow::Continue(()),
                     Err(broken) => {
                         cause = Some(broken);
                         ControlFlow::Break(())
@@ -380,32 +369,30 @@ impl<V: ReadView> Reader<'_, V> {
         cause.map_or(Ok(()), Err)
     }
 
-    fn check_expiry<T>(&self, decoded: raw_value::RawValue<T>) -> Result<Visibility<T>, ReadError> {
+    /// Returns the value and its TTL in seconds, or `None` if it has expired.
+    fn check_expiry<T>(
+        &self,
+        decoded: raw_value::RawValue<T>,
+    ) -> Result<Option<(T, u64)>, ReadError> {
         if decoded.expires_at_ms.is_none() {
-            return Ok(Visibility::Visible {
-                value: decoded.value,
-                ttl_seconds: 0,
-            });
+            return Ok(Some((decoded.value, 0)));
         }
         let clock_ms = self.clock()?;
         if decoded.is_expired(clock_ms) {
-            return Ok(Visibility::Expired);
+            return Ok(None);
         }
         let mut shown_clock_ms = clock_ms;
         if let Expiry::Local { time_ms } = self.expiry {
             if decoded.is_expired(time_ms) {
                 self.clock_behind.set(true);
-                return Ok(Visibility::Expired);
+                return Ok(None);
             }
             shown_clock_ms = clock_ms.max(time_ms);
         }
         // Report a TTL of at least one second, because a TTL of 0 means that the value never
         // expires.
         let ttl_seconds = decoded.ttl_seconds(shown_clock_ms).unwrap_or(0).max(1);
-        Ok(Visibility::Visible {
-            value: decoded.value,
-            ttl_seconds,
-        })
+        Ok(Some((decoded.value, ttl_seconds)))
     }
 
     fn clock(&self) -> Result<u64, ReadError> {
