@@ -96,8 +96,13 @@ pub fn get_all<M: Message + Default>(
 ) -> Result<Vec<M>, Error> {
     let mut records = Vec::new();
     let mut visit = |key: &[u8], value: &[u8]| {
-        records.push(decode(kind, key, &Bytes::copy_from_slice(value)));
-        ControlFlow::Continue(())
+        let record = decode(kind, key, &Bytes::copy_from_slice(value));
+        let next = match record {
+            Ok(_) => ControlFlow::Continue(()),
+            Err(_) => ControlFlow::Break(()),
+        };
+        records.push(record);
+        next
     };
     view.scan(cf, &start, Some(&end), Direction::Forward, &mut visit)?;
     records.into_iter().collect()
