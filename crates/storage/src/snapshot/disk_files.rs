@@ -6,6 +6,9 @@
 //!
 //! A file that is kept in memory is an anonymous file (`memfd_create`). RocksDB writes tables only
 //! to paths, so such a file is reached through `/proc/self/fd`.
+//!
+//! Tables are ingested through hard links, where the file system supports them. Copying writes a
+//! large region twice, and moving removes a file that a repeated installation needs.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};

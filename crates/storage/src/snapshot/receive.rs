@@ -15,6 +15,10 @@
 //! * A refused chunk changes nothing, and the receiver still accepts the correct one.
 //! * After a restart, each part is truncated to its recorded progress. The part is kept only if it
 //!   matches the recorded checksum. Otherwise it is received again from the start.
+//!
+//! A part's length cannot replace the progress record, because after a power failure a file may end
+//! in unsynced zeros. Checksums for each chunk in the metadata were rejected: they grow with the
+//! snapshot, and require identical chunk boundaries on every attempt.
 
 use std::sync::Arc;
 

@@ -2,6 +2,11 @@
 //!
 //! Each compaction also rewrites the live data that shares its tables. Compacting after every
 //! removal would rewrite that data many times, and even the regions that are about to leave.
+//!
+//! With small tables, waiting keeps the rewriting below twice the moved data
+//! (`make bench-data ONLY=grow`), so tables need not be cut at region boundaries.
+//! `DeleteFilesInRange` was rejected, because it ignores open snapshots, can drop tombstones, and
+//! does not record blob garbage.
 
 /// Smaller deletions in one round postpone nothing.
 const LARGE_BYTES: u64 = 16 << 20;

@@ -10,6 +10,8 @@
 //!    values are dropped.
 //!
 //! Unlike a table property, sampling also works for tables from snapshots and earlier releases.
+//!
+//! RocksDB's periodic compaction was rejected, because it also rewrites data without a TTL.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;

@@ -9,6 +9,13 @@
 //!   snapshot.
 //!
 //! Invariant: a recorded range is empty in every state of the engine from its epoch until now.
+//!
+//! The ranges are kept only in memory. After a restart or a snapshot's installation, the first scan
+//! therefore iterates over the tombstones twice. Random puts among tombstones defeat the
+//! optimisation until the next compaction.
+//!
+//! RocksDB's triggers that flush when a scan skips many tombstones were rejected, because a queue
+//! would flush all column families every few thousand jobs.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
