@@ -1,6 +1,6 @@
 //! The node's metrics, and the response to `GET /metrics`.
 //!
-//! [`table`] declares the metrics that the server itself updates; the
+//! [`table`] declares the metrics that the server itself updates.
 //! The node's `overview` sets most of their gauges. [`calls`] measures client calls.
 //! [`store`], [`txn`] and [`usage`] convert the figures of other crates to Prometheus format.
 
