@@ -188,6 +188,7 @@ macro_rules! read_view {
                 fn scan_cached(cf: Cf, start: &[u8], end: Option<&[u8]>, direction: Direction, visit: Visitor<'_>)
                     -> Result<()>;
                 fn scan_once(cf: Cf, start: &[u8], end: Option<&[u8]>, visit: Visitor<'_>) -> Result<()>;
+                fn scan_inline(cf: Cf, start: &[u8], end: Option<&[u8]>, visit: Visitor<'_>) -> Result<()>;
                 fn seek_each(cf: Cf, start: &[u8], end: &[u8], visit: crate::Seeker<'_>) -> Result<()>;
             }
         }

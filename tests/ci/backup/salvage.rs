@@ -65,6 +65,40 @@ async fn salvage_recovers_all_data_from_one_surviving_node() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn salvage_without_blob_files_loses_only_the_keys_with_large_values() {
+    let mut source = one_node().await;
+    let raw = source.client().await;
+    let (v1, mut small) = (transactions(&raw, ApiVersion::V1), Vec::new());
+    for number in 0..40 {
+        let key = Bytes::from(format!("key{number:02}"));
+        // Values of the second size are too long for a write record, but too short for a blob.
+        let value = Bytes::from(random_bytes(number, [10, 1000, 8000][number as usize % 3]));
+        commit(&v1, &key, value.clone()).await;
+        eventually("a put", || raw.put(&key, value.clone())).await;
+        small.extend((value.len() < 8000).then_some((key, value)));
+    }
+    source.stop(1, nix::sys::signal::Signal::SIGTERM).await;
+    let mut blobs = Vec::from_iter(files(&source.spec(1).dir).into_keys());
+    blobs.retain(|path| path.extension().is_some_and(|ending| ending == "blob"));
+    assert!(!blobs.is_empty());
+    for path in blobs {
+        std::fs::remove_file(path).unwrap();
+    }
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("rescued.strata");
+    let salvaged = salvage(&file, &[&source.spec(1).dir]);
+    let target = one_node().await;
+    ok(
+        &target,
+        &format!("backup restore {} --allow-salvaged", text(&file)),
+    );
+    let copy = target.client().await;
+    let committed = snapshot(&transactions(&copy, ApiVersion::V1)).await;
+    assert_eq!(committed, small, "{salvaged:?}");
+    assert_eq!(copy.scan(Scan::default()).await.unwrap(), small);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn bad_input_salvage_reports_mixed_clusters_and_missing_replicas() {
     // Both clusters are bootstrapped with the same flags, and so have the same cluster id.
     let options = ClusterOptions {

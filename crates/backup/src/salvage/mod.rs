@@ -29,7 +29,7 @@ use strata_proto::metapb::Region;
 use strata_proto::stratapb::{AccessPolicy, ArchiveHeader, RawSpace, StoredPair, Version1Use};
 use strata_raftstore::dump;
 use strata_storage::snapshot::{SnapshotEngine, SnapshotManager};
-use strata_storage::{Cf, Engine, ReadView, keys};
+use strata_storage::{Cf, ReadView, keys};
 use strata_txn::SalvagedRanges;
 
 use crate::archive::{Summary, Writer, bytes_of};
@@ -79,11 +79,11 @@ pub fn salvage<E: SnapshotEngine>(
             "the directories hold no replica of any region".into(),
         ));
     }
-    let snapshots = Vec::from_iter(stores.iter().map(|store| Engine::snapshot(&store.kv)));
-    let sources = Vec::from_iter(stores.iter().zip(&snapshots).map(|(store, view)| Source {
+    // A snapshot of an engine could not scan its keys without reading their blobs.
+    let sources = Vec::from_iter(stores.iter().map(|store| Source {
         name: &store.name,
-        view,
-        without_locks: WithoutLocks(view),
+        view: &store.kv,
+        without_locks: WithoutLocks(&store.kv),
     }));
     progress.begin(Stage::Verifying, None);
     let mut missing = Vec::new();
