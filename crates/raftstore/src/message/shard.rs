@@ -88,8 +88,13 @@ impl Notice {
             Self::AdvanceClock { region_id }
             | Self::SnapshotProgress { region_id, .. }
             | Self::SnapshotSent { region_id, .. } => *region_id,
-            // The others concern the whole store.
-            _ => return 0..shards,
+            Self::Unreachable { .. }
+            | Self::Admitted(_)
+            | Self::Liveness(_)
+            | Self::Shortages(_)
+            | Self::WriteRate(_)
+            | Self::Containment(_)
+            | Self::ReportAll => return 0..shards,
         };
         let shard = shard_of(region_id, shards);
         shard..shard + 1
