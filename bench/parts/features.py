@@ -53,9 +53,10 @@ class Features:
             sys.exit(f"strata {line}: {done.stderr}")
         return done.stdout
 
-    def request(self, method: str, target: str, body: object = None) -> bytes:
+    def request(self, method: str, target: str, body: object = None, token: str = "") -> bytes:
         target += "&keyspace=shop" if "?" in target else "?keyspace=shop"
-        self.connection.request(method, f"/api/{target}", None if body is None else json.dumps(body))
+        self.connection.request(method, f"/api/{target}", None if body is None else json.dumps(body),
+                                {"Authorization": f"Bearer {token}"} if token else {})
         response = self.connection.getresponse()
         content = response.read()
         if response.status >= 300:
@@ -149,6 +150,9 @@ class Features:
             return lambda number: self.request("POST", "txn", {name: [item(number)]})
 
         self.calls("HTTP get", lambda _: self.request("GET", "txn/k/1/0000001"))
+        self.command("user add shop")
+        token = self.command("token create shop").strip()
+        self.calls("HTTP get with a token", lambda _: self.request("GET", "txn/k/1/0000001", token=token))
         self.calls("HTTP put", write("put", lambda number: {"key": f"p/{number}", "value": ""}))
         self.calls("HTTP put with a TTL",
                    write("put", lambda number: {"key": f"e/{number}", "value": "", "ttl": 5}))
