@@ -25,7 +25,6 @@ use crate::rpc::routing::{Pools, PortServices};
 use crate::rpc::slots::Slots;
 use crate::scrub::Scrubber;
 use crate::security::Access;
-use crate::services::clerk::ClerkService;
 use crate::services::health::HealthService;
 use crate::services::stores::TransportService;
 use crate::services::tools::ToolService;
@@ -91,12 +90,6 @@ impl Backend {
             ),
             stopping: self.stopping.clone(),
         };
-        let clerk = ClerkService {
-            cluster: cluster.clone(),
-            store: store.clone(),
-            store_id: cluster.store_id,
-            metrics: metrics.clone(),
-        };
         let pd = PdService {
             control: control.clone(),
             connections: connections.clone(),
@@ -134,7 +127,6 @@ impl Backend {
         Arc::new(health).register(&mut handlers);
         Arc::new(transport).register(&mut handlers);
         Arc::new(tools.clone()).register(&mut handlers);
-        Arc::new(clerk).register(&mut handlers);
         Port {
             handlers,
             pd,

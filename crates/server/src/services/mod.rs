@@ -1,6 +1,5 @@
-//! StrataKV's own gRPC services. TiKV's are in `tikv` and `pd`.
+//! StrataKV's own gRPC services. TiKV's, and those that are served like them, are in `tikv` and `pd`.
 
-pub(crate) mod clerk;
 pub(crate) mod health;
 pub(crate) mod stores;
 pub(crate) mod tools;

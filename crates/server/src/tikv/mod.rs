@@ -10,11 +10,12 @@
 
 pub(crate) mod batch;
 mod bulk;
+mod clerk;
 pub(crate) mod convert;
 mod feed;
 mod forwarded_scan;
 pub(crate) mod leaders;
-pub(crate) mod quota;
+mod quota;
 pub(crate) mod raw_calls;
 pub(crate) mod refusal;
 mod split;
@@ -30,7 +31,9 @@ use strata_control::{Cluster, Control, SPLIT_KEYS_MAX};
 use strata_proto::kvrpcpb::*;
 use strata_proto::rpc::{self, Method};
 use strata_proto::stratapb::Role;
-use strata_raftstore::{Error, RegionResponse, Request as StoreRequest, RequestBody, StoreHandle};
+use strata_raftstore::{
+    CommandOutcome, Error, RegionResponse, Request as StoreRequest, RequestBody, StoreHandle,
+};
 use strata_txn::TxnService;
 use tokio::sync::watch;
 use tonic::{Request, Response, Status};
@@ -88,7 +91,11 @@ impl TikvService {
         time: Duration,
     ) -> Result<Option<StoreRequest>, Refusal> {
         let permissions = caller.permissions();
-        let deny = |denied: Denied| Refusal::Denied(caller.refuse(C::NAME, &denied));
+        let forbid = |reason: String| match C::IS_CLERK {
+            true => Refusal::Text(reason),
+            false => Refusal::Denied(reason),
+        };
+        let deny = |denied: Denied| forbid(caller.refuse(C::NAME, &denied));
         // Check the role first, because the errors of the later checks reveal the cluster's ID and
         // limits.
         permissions.check_role(Role::Client).map_err(deny)?;
@@ -103,7 +110,7 @@ impl TikvService {
         };
         permissions.admit_raw(&mut body).map_err(deny)?;
         let request = StoreRequest { header, body };
-        quota::check_quota(&self.store, &permissions, &request).map_err(Refusal::Denied)?;
+        quota::check_quota(&self.store, &permissions, &request).map_err(forbid)?;
         Ok(Some(request))
     }
 
@@ -116,6 +123,7 @@ impl TikvService {
         let (_, extensions, message) = request.into_parts();
         let caller = Caller::of(&extensions)?;
         let mut traced = self.tracer(caller).unary(C::NAME, message.context());
+        message.trace_hint(&mut traced.trace.key);
         let mut held = None;
         let result = match self.request(caller, message, time) {
             Err(refusal) => Err(refusal),
@@ -195,6 +203,11 @@ fn to_response<C: RawCall>(
     let response = result.map_err(|error| refuse(error, store_id))?;
     if let RegionResponse::Written(outcomes) = &response {
         let refusal = match outcomes.first() {
+            Some(
+                CommandOutcome::ValueTooLarge { .. }
+                | CommandOutcome::SessionExpired
+                | CommandOutcome::SequenceMismatch { .. },
+            ) if C::IS_CLERK => None,
             Some(outcome) => refuse_outcome(outcome.clone(), region_id),
             None => Some(Refusal::text("the store returned no result")),
         };
@@ -229,6 +242,8 @@ impl TikvService {
             rpc::tikv::GetStoreSafeTS => get_store_safe_ts,
             rpc::bulk::Dump => unary,
             rpc::bulk::Load => unary,
+            rpc::clerk::OpenSession => unary,
+            rpc::clerk::Execute => unary,
             rpc::feed::Changes => changes,
             rpc::feed::Survey => survey,
         );

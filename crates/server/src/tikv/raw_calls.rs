@@ -10,6 +10,7 @@ use strata_raftstore::{CommandOutcome, ReadCommand, RegionResponse, RequestBody}
 use super::convert;
 use super::refusal::{Refusal, refuse};
 use crate::rpc::store_call::unexpected;
+use crate::trace::FirstKey;
 
 /// A kind of raw call.
 pub(crate) trait RawCall: Send + 'static {
@@ -17,6 +18,9 @@ pub(crate) trait RawCall: Send + 'static {
     const NAME: &'static str;
     /// The call's wire response. Its `Default` value is a successful response with no data.
     type Response: Default + Send + 'static;
+    /// Whether the call belongs to the `Clerk` service. Its response reports what a session has
+    /// refused as an outcome, and a denial only as text, because no published client reads it.
+    const IS_CLERK: bool = false;
 
     /// Returns the context, which names the target region, peer and epoch.
     fn context(&self) -> Option<&Context>;
@@ -44,6 +48,9 @@ pub(crate) trait RawCall: Send + 'static {
     fn whole_range(&self) -> Option<&KeyRange> {
         None
     }
+
+    /// If the store request will have no key, sets the one that the slow log shows instead.
+    fn trace_hint(&self, _: &mut FirstKey) {}
 
     /// Builds a response that carries an error.
     fn error_response(refusal: Refusal) -> Self::Response;
@@ -104,6 +111,19 @@ pub(super) fn write(command: DataCommand) -> Result<Option<RequestBody>, Refusal
 pub(crate) fn wrong_response(response: &RegionResponse) -> Refusal {
     // Pass 0 as the store ID. `refuse` uses the ID only for writes with an unknown outcome.
     refuse(unexpected(response), 0)
+}
+
+/// Returns the outcome of a write's only command.
+pub(super) fn written(response: RegionResponse) -> Result<CommandOutcome, Refusal> {
+    match response {
+        RegionResponse::Written(mut outcomes) if outcomes.len() == 1 => Ok(outcomes.remove(0)),
+        other => Err(wrong_response(&other)),
+    }
+}
+
+/// Returns the error for an outcome of the wrong kind, which the store should never produce.
+pub(super) fn wrong_outcome(outcome: CommandOutcome) -> Refusal {
+    wrong_response(&RegionResponse::Written(vec![outcome]))
 }
 
 fn pairs(response: RegionResponse) -> Result<Vec<KvPair>, Refusal> {
@@ -307,22 +327,17 @@ impl RawCall for RawCompareAndSwapRequest {
     }
 
     fn response(response: RegionResponse) -> Result<RawCompareAndSwapResponse, Refusal> {
-        let RegionResponse::Written(mut outcomes) = response else {
-            return Err(wrong_response(&response));
-        };
-        match outcomes.pop() {
-            Some(CommandOutcome::CompareAndSwap {
+        match written(response)? {
+            CommandOutcome::CompareAndSwap {
                 succeeded,
                 previous,
-            }) => Ok(RawCompareAndSwapResponse {
+            } => Ok(RawCompareAndSwapResponse {
                 succeed: succeeded,
                 previous_not_exist: previous.is_none(),
                 previous_value: previous.unwrap_or_default(),
                 ..Default::default()
             }),
-            other => Err(wrong_response(&RegionResponse::Written(
-                other.into_iter().collect(),
-            ))),
+            other => Err(wrong_outcome(other)),
         }
     }
 }
