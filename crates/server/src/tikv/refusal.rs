@@ -5,8 +5,8 @@
 //! all. Other errors go into the response's `error` string. If the response has no such string,
 //! they go into a `KvPair`.
 
+use strata_proto::errorpb;
 use strata_proto::kvrpcpb::{KeyError, KvPair};
-use strata_proto::{errorpb, metapb};
 use strata_raftstore::{CommandOutcome, Error};
 
 use crate::metrics::Outcome;
@@ -119,71 +119,56 @@ impl Refusal {
     }
 }
 
-/// Builds a region error. `fill` sets the field that identifies the kind of error.
-pub(crate) fn region(message: String, fill: impl FnOnce(&mut errorpb::Error)) -> Refusal {
-    let mut error = errorpb::Error {
-        message,
+/// Converts a store error to a refusal. In a region error, one field identifies the kind of error.
+pub(crate) fn refuse(error: Error, own_store_id: u64) -> Refusal {
+    let mut wire = errorpb::Error {
+        message: error.to_string(),
         ..Default::default()
     };
-    fill(&mut error);
-    Refusal::Region(Box::new(error))
-}
-
-/// Converts a store error to a refusal.
-pub(crate) fn refuse(error: Error, own_store_id: u64) -> Refusal {
-    let message = error.to_string();
     match error {
-        Error::NotLeader { region_id, leader } => not_leader(message, region_id, leader),
-        Error::RegionNotFound { region_id } => region(message, |e| {
-            e.region_not_found = Some(errorpb::RegionNotFound { region_id });
-        }),
+        Error::NotLeader { region_id, leader } => {
+            wire.not_leader = Some(errorpb::NotLeader { region_id, leader });
+        }
+        Error::RegionNotFound { region_id } => {
+            wire.region_not_found = Some(errorpb::RegionNotFound { region_id });
+        }
         Error::KeyNotInRegion {
             key,
             region_id,
             start_key,
             end_key,
-        } => region(message, |e| {
-            e.key_not_in_region = Some(errorpb::KeyNotInRegion {
+        } => {
+            wire.key_not_in_region = Some(errorpb::KeyNotInRegion {
                 key,
                 region_id,
                 start_key,
                 end_key,
             });
-        }),
-        Error::EpochNotMatch { current, .. } => region(message, |e| {
-            e.epoch_not_match = Some(errorpb::EpochNotMatch {
+        }
+        Error::EpochNotMatch { current, .. } => {
+            wire.epoch_not_match = Some(errorpb::EpochNotMatch {
                 current_regions: current,
             });
-        }),
-        Error::StaleCommand { .. } => region(message, |e| {
-            e.stale_command = Some(errorpb::StaleCommand {});
-        }),
-        Error::StaleStamp { current } => region(message, |e| {
-            e.stale_command = Some(errorpb::StaleCommand {});
-            e.strata_stamp = Some(current);
-        }),
-        Error::StoreNotMatch { requested, actual } => region(message, |e| {
-            e.store_not_match = Some(errorpb::StoreNotMatch {
+        }
+        Error::StaleCommand { .. } => wire.stale_command = Some(errorpb::StaleCommand {}),
+        Error::StaleStamp { current } => {
+            wire.stale_command = Some(errorpb::StaleCommand {});
+            wire.strata_stamp = Some(current);
+        }
+        Error::StoreNotMatch { requested, actual } => {
+            wire.store_not_match = Some(errorpb::StoreNotMatch {
                 request_store_id: requested,
                 actual_store_id: actual,
             });
-        }),
-        Error::MismatchPeerId { requested, actual } => region(message, |e| {
-            e.mismatch_peer_id = Some(errorpb::MismatchPeerId {
+        }
+        Error::MismatchPeerId { requested, actual } => {
+            wire.mismatch_peer_id = Some(errorpb::MismatchPeerId {
                 request_peer_id: requested,
                 store_peer_id: actual,
             });
-        }),
-        other => refuse_for_capacity(other, message, own_store_id),
-    }
-}
-
-/// Converts errors that report an exceeded limit, overload or an unknown outcome. The caller,
-/// `refuse`, converts the errors of requests that reached the wrong replica.
-fn refuse_for_capacity(error: Error, message: String, own_store_id: u64) -> Refusal {
-    match error {
-        Error::ServerIsBusy { reason, backoff_ms } => region(message, |e| {
-            e.server_is_busy = Some(errorpb::ServerIsBusy {
+        }
+        Error::ServerIsBusy { reason, backoff_ms } => {
+            wire.server_is_busy = Some(errorpb::ServerIsBusy {
                 reason: reason.to_owned(),
                 backoff_ms,
                 // Always set this field. If it is missing, published clients consider the server
@@ -191,64 +176,64 @@ fn refuse_for_capacity(error: Error, message: String, own_store_id: u64) -> Refu
                 estimated_wait_ms: u32::try_from(backoff_ms).unwrap_or(u32::MAX).max(1),
                 ..Default::default()
             });
-        }),
+        }
         Error::RaftEntryTooLarge {
             region_id,
-            entry_bytes,
+            entry_bytes: entry_size,
             ..
-        } => region(message, |e| {
-            e.raft_entry_too_large = Some(errorpb::RaftEntryTooLarge {
-                region_id,
-                entry_size: entry_bytes,
-            });
-        }),
-        Error::ResponseTooLarge {
+        }
+        | Error::ResponseTooLarge {
             region_id,
-            limit_bytes,
-        } => region(message, |e| {
-            e.raft_entry_too_large = Some(errorpb::RaftEntryTooLarge {
+            limit_bytes: entry_size,
+        } => {
+            wire.raft_entry_too_large = Some(errorpb::RaftEntryTooLarge {
                 region_id,
-                entry_size: limit_bytes,
+                entry_size,
             });
-        }),
-        Error::ReadIndexNotReady { region_id } => region(message.clone(), |e| {
-            e.read_index_not_ready = Some(errorpb::ReadIndexNotReady {
-                reason: message,
-                region_id,
-            });
-        }),
-        Error::DiskFull { store_id, .. } => region(message.clone(), |e| {
-            e.disk_full = Some(errorpb::DiskFull {
+        }
+        Error::ReadIndexNotReady { region_id } => return not_ready(wire.message, region_id),
+        Error::DiskFull { store_id, .. } => {
+            wire.disk_full = Some(errorpb::DiskFull {
                 store_id: vec![store_id],
-                reason: message,
+                reason: wire.message.clone(),
             });
-        }),
+        }
         // Set both `undetermined_result` and `not_leader`. Published clients ignore the former, and
         // retry at the leader that `not_leader` names. StrataKV's client reads
         // `undetermined_result`, so it knows that the write may have been executed.
-        Error::Undetermined { region_id, leader } => region(message.clone(), |e| {
-            e.not_leader = leader
-                .filter(|leader| leader.store_id != own_store_id)
-                .map(|leader| errorpb::NotLeader {
-                    region_id,
-                    leader: Some(leader),
-                });
-            e.undetermined_result = Some(errorpb::UndeterminedResult { message });
-        }),
-        // Report the damage as `read_index_not_ready`, which every client retries after a short
-        // pause. The retry is redirected to another replica.
-        Error::Damaged(_) => region(message.clone(), |e| {
-            e.read_index_not_ready = Some(errorpb::ReadIndexNotReady {
-                reason: message,
-                region_id: 0,
+        Error::Undetermined { region_id, leader } => {
+            wire.not_leader =
+                leader
+                    .filter(|leader| leader.store_id != own_store_id)
+                    .map(|leader| errorpb::NotLeader {
+                        region_id,
+                        leader: Some(leader),
+                    });
+            wire.undetermined_result = Some(errorpb::UndeterminedResult {
+                message: wire.message.clone(),
             });
-        }),
-        Error::Unreadable(_) => Refusal::TextAlone(message),
-        Error::Invalid(_) => Refusal::Text(message),
+        }
+        // The retry is redirected to another replica.
+        Error::Damaged(_) => return not_ready(wire.message, 0),
+        Error::Unreadable(_) => return Refusal::TextAlone(wire.message),
+        Error::Invalid(_) => return Refusal::Text(wire.message),
         // An error with only a message makes clients evict the region from their cache, back off
         // and retry.
-        _ => region(message, |_| {}),
+        _ => {}
     }
+    Refusal::Region(Box::new(wire))
+}
+
+/// Builds the region error `read_index_not_ready`, which every client retries after a short pause.
+pub(crate) fn not_ready(message: String, region_id: u64) -> Refusal {
+    Refusal::Region(Box::new(errorpb::Error {
+        read_index_not_ready: Some(errorpb::ReadIndexNotReady {
+            reason: message.clone(),
+            region_id,
+        }),
+        message,
+        ..Default::default()
+    }))
 }
 
 /// If a batched command was not proposed in time, converts its error to `ServerIsBusy`. The reason
@@ -264,12 +249,6 @@ pub(crate) fn deadline_as_busy(error: Error) -> Error {
     }
 }
 
-fn not_leader(message: String, region_id: u64, leader: Option<metapb::Peer>) -> Refusal {
-    region(message, |e| {
-        e.not_leader = Some(errorpb::NotLeader { region_id, leader });
-    })
-}
-
 /// Returns the error for a command that was applied without effect, or `None` if it took effect.
 pub(crate) fn refuse_outcome(outcome: CommandOutcome, region_id: u64) -> Option<Refusal> {
     match outcome {
@@ -277,14 +256,16 @@ pub(crate) fn refuse_outcome(outcome: CommandOutcome, region_id: u64) -> Option<
             key,
             start_key,
             end_key,
-        } => Some(region("the key is not in the region".to_owned(), |e| {
-            e.key_not_in_region = Some(errorpb::KeyNotInRegion {
+        } => Some(Refusal::Region(Box::new(errorpb::Error {
+            message: "the key is not in the region".to_owned(),
+            key_not_in_region: Some(errorpb::KeyNotInRegion {
                 key,
                 region_id,
                 start_key,
                 end_key,
-            });
-        })),
+            }),
+            ..Default::default()
+        }))),
         CommandOutcome::Unreadable(damage) => {
             Some(Refusal::text(Error::Unreadable(damage).to_string()))
         }
@@ -310,6 +291,7 @@ pub(crate) fn refuse_outcome(outcome: CommandOutcome, region_id: u64) -> Option<
 mod tests {
     use super::*;
     use bytes::Bytes;
+    use strata_proto::metapb;
     use strata_raftstore::{DiskShortage, InvalidRequest};
 
     fn peer(store_id: u64) -> metapb::Peer {

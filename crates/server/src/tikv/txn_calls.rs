@@ -16,7 +16,7 @@ use strata_txn::{
 };
 use tonic::{Response, Status};
 
-use super::refusal::{Refusal, deadline_as_busy, final_error, outcome_of, refuse};
+use super::refusal::{Refusal, deadline_as_busy, final_error, not_ready, outcome_of, refuse};
 use super::{TikvService, convert};
 use crate::metrics::Outcome;
 use crate::rpc::handlers::{Handlers, RpcResult};
@@ -254,14 +254,7 @@ impl TikvService {
             TxnRefusal::Abort(text) => return Refusal::Text(text),
             TxnRefusal::OverQuota(text) => final_error(text),
             // Every client retries this error after a short pause.
-            TxnRefusal::Unavailable(message) => errorpb::Error {
-                read_index_not_ready: Some(errorpb::ReadIndexNotReady {
-                    reason: message.clone(),
-                    region_id: 0,
-                }),
-                message,
-                ..errorpb::Error::default()
-            },
+            TxnRefusal::Unavailable(message) => return not_ready(message, 0),
             TxnRefusal::StaleRead => errorpb::Error {
                 message: "stale reads are not supported".to_owned(),
                 data_is_not_ready: Some(errorpb::DataIsNotReady::default()),
