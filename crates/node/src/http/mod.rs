@@ -18,7 +18,7 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use serde_json::{Value, json};
-use strata_control::{Cluster, Control};
+use strata_control::{Cluster, Control, calls};
 use strata_diagnosis::findings::GroupReport;
 use strata_diagnosis::pages::add_string_forms;
 use strata_diagnosis::pages::status::{Disk, StatusPage, WallClock};
@@ -254,7 +254,10 @@ fn relay<T>(result: tonic::Result<tonic::Response<T>>, show: impl FnOnce(T) -> V
 
 async fn regions(State(state): Shared) -> Response {
     let request = Request::new(ScanRegionsRequest::default());
-    let result = state.pd.scan_regions(request, state.scheduler_time()).await;
+    let result = state
+        .pd
+        .at_leader(None, request, calls::ScanRegions, state.scheduler_time())
+        .await;
     relay(result, |found| json::regions(&found))
 }
 

@@ -5,7 +5,7 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::Response;
 use serde_json::{Value, json};
-use strata_control::{Condition, Diagnosis, Verdict};
+use strata_control::{Condition, Diagnosis, Verdict, calls};
 use strata_proto::pdpb::{Member, ScanRegionsRequest};
 use strata_proto::stratapb::StatusRequest;
 use tonic::Request;
@@ -64,9 +64,12 @@ pub(super) async fn scheduler_config(State(state): Shared) -> Response {
         limit: 1,
         ..Default::default()
     };
-    let result = state
-        .pd
-        .scan_regions(Request::new(first), state.scheduler_time());
+    let result = state.pd.at_leader(
+        None,
+        Request::new(first),
+        calls::ScanRegions,
+        state.scheduler_time(),
+    );
     relay(result.await, |found| {
         let regions = found.region_metas;
         let peers = regions.first().map_or(0, |region| region.peers.len());

@@ -11,7 +11,6 @@ use strata_proto::etcdserverpb::{
     KeyValue, Member, MemberListRequest, MemberListResponse, RangeRequest, RangeResponse,
     ResponseHeader,
 };
-use strata_proto::pdpb::GetGcStateRequest;
 use strata_proto::rpc;
 use tonic::{Request, Response, Status};
 
@@ -54,7 +53,7 @@ impl PdService {
         request: Request<RangeRequest>,
         time: Duration,
     ) -> RpcResult<RangeResponse> {
-        let (metadata, extensions, RangeRequest { key }) = request.into_parts();
+        let key = request.get_ref().key.clone();
         let is_safe_point = key.ends_with(SAFE_POINT_KEY);
         if !is_safe_point
             && key != HEALTH_KEY
@@ -64,13 +63,8 @@ impl PdService {
         }
         let mut kvs = Vec::new();
         if is_safe_point {
-            let request = Request::from_parts(metadata, extensions, GetGcStateRequest::default());
-            let state = self
-                .get_gc_state(request, time)
-                .await?
-                .into_inner()
-                .gc_state
-                .unwrap_or_default();
+            let read = self.read_gc_state(None, request, time).await?;
+            let state = read.gc_state.unwrap_or_default();
             kvs.push(KeyValue {
                 key,
                 value: state.txn_safe_point.to_string().into(),

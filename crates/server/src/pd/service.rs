@@ -52,7 +52,7 @@ pub struct PdService {
 
 impl PdService {
     /// Checks a request's header, and runs its call on the leader of region 1 within `time`.
-    async fn at_leader<Q, C: SystemCall>(
+    pub async fn at_leader<Q, C: SystemCall>(
         &self,
         header: Option<RequestHeader>,
         request: Request<Q>,
@@ -73,7 +73,7 @@ impl PdService {
     /// Looks up one region. If the region's leader is unknown, the response to a published client
     /// names one of the region's peers as a substitute. StrataKV's own callers get no substitute,
     /// because they need to see that the leader is unknown.
-    async fn look_up<Q, C: SystemCall<Response = GetRegionResponse>>(
+    pub async fn look_up<Q, C: SystemCall<Response = GetRegionResponse>>(
         &self,
         header: Option<RequestHeader>,
         request: Request<Q>,
@@ -91,7 +91,7 @@ impl PdService {
 
     /// Reads the safe points. If a caller requests an update but is not allowed to move the safe
     /// points, the node performs this read instead of the update.
-    async fn read_gc_state<Q>(
+    pub(super) async fn read_gc_state<Q>(
         &self,
         header: Option<RequestHeader>,
         request: Request<Q>,
@@ -199,12 +199,7 @@ impl PdService {
         add_handlers!(handlers.unary(&self),
             rpc::pd::GetMembers => get_members,
             rpc::pd::GetClusterInfo => get_cluster_info,
-            rpc::pd::GetRegion => get_region,
-            rpc::pd::GetPrevRegion => get_prev_region,
-            rpc::pd::GetRegionByID => get_region_by_id,
-            rpc::pd::ScanRegions => scan_regions,
             rpc::pd::BatchScanRegions => batch_scan_regions,
-            rpc::pd::GetGCState => get_gc_state,
             rpc::pd::UpdateGCSafePoint => update_gc_safe_point,
             rpc::pd::AdvanceTxnSafePoint => advance_safe_point,
             rpc::pd::AdvanceGCSafePoint => advance_safe_point,
@@ -216,15 +211,24 @@ impl PdService {
             rpc::pd::QueryRegion => query_region,
         );
         // These only need their header checked.
-        macro_rules! at_leader {
-            ($($rpc:ident => $call:ident,)+) => {$(
+        macro_rules! pass_on {
+            ($method:ident: $($rpc:ident => $call:ident,)+) => {$(
                 handlers.unary(rpc::pd::$rpc, &self, |pd, request, time| async move {
                     let header = request.get_ref().header.clone();
-                    pd.at_leader(header, request, calls::$call, time).await
+                    pd.$method(header, request, calls::$call, time).await
                 });
             )+};
         }
-        at_leader! {
+        pass_on! {
+            look_up:
+            GetRegion => GetRegion,
+            GetPrevRegion => GetPrevRegion,
+            GetRegionByID => GetRegionById,
+        }
+        pass_on! {
+            at_leader:
+            ScanRegions => ScanRegions,
+            GetGCState => GetGcState,
             AllocID => AllocId,
             GetStore => GetStore,
             GetAllStores => GetAllStores,
@@ -289,48 +293,6 @@ impl PdService {
         Ok(Response::new(stream))
     }
 
-    /// Looks up the region that holds a key, and its leader.
-    pub async fn get_region(
-        &self,
-        request: Request<GetRegionRequest>,
-        time: Duration,
-    ) -> RpcResult<GetRegionResponse> {
-        let header = request.get_ref().header.clone();
-        self.look_up(header, request, calls::GetRegion, time).await
-    }
-
-    async fn get_prev_region(
-        &self,
-        request: Request<GetRegionRequest>,
-        time: Duration,
-    ) -> RpcResult<GetRegionResponse> {
-        let header = request.get_ref().header.clone();
-        self.look_up(header, request, calls::GetPrevRegion, time)
-            .await
-    }
-
-    /// Looks up a region and its leader.
-    pub async fn get_region_by_id(
-        &self,
-        request: Request<GetRegionByIdRequest>,
-        time: Duration,
-    ) -> RpcResult<GetRegionResponse> {
-        let header = request.get_ref().header.clone();
-        self.look_up(header, request, calls::GetRegionById, time)
-            .await
-    }
-
-    /// Lists the regions of a range.
-    pub async fn scan_regions(
-        &self,
-        request: Request<ScanRegionsRequest>,
-        time: Duration,
-    ) -> RpcResult<ScanRegionsResponse> {
-        let header = request.get_ref().header.clone();
-        self.at_leader(header, request, calls::ScanRegions, time)
-            .await
-    }
-
     async fn query_region(
         &self,
         request: Request<Streaming<QueryRegionRequest>>,
@@ -374,8 +336,8 @@ impl PdService {
             });
             scan.set_timeout(deadline.saturating_duration_since(Instant::now()));
             let left = scheduler_time_within(scan.metadata(), time);
-            let found = self.scan_regions(scan, left).await?.into_inner().regions;
-            gathered.add(&range, found);
+            let found = self.at_leader(None, scan, calls::ScanRegions, left).await?;
+            gathered.add(&range, found.into_inner().regions);
         }
         Ok(Response::new(batch_scan::response(cluster_id, gathered)))
     }
@@ -397,16 +359,6 @@ impl PdService {
             }));
         }
         self.at_leader(header, request, calls::UpdateGcSafePoint, time)
-            .await
-    }
-
-    pub(super) async fn get_gc_state(
-        &self,
-        request: Request<GetGcStateRequest>,
-        time: Duration,
-    ) -> RpcResult<GetGcStateResponse> {
-        let header = request.get_ref().header.clone();
-        self.at_leader(header, request, calls::GetGcState, time)
             .await
     }
 

@@ -9,6 +9,7 @@ use axum::extract::{Path, State as Extracted};
 use axum::http::StatusCode;
 use axum::response::Response;
 use maud::{Html, html};
+use strata_control::calls::GetRegionById;
 use strata_diagnosis::findings::size;
 use strata_proto::KNOWN_LEADER_ONLY;
 use strata_proto::metapb::{Peer, Region};
@@ -85,7 +86,9 @@ pub(in crate::http) async fn region(
             request.metadata_mut().insert(KNOWN_LEADER_ONLY, set);
             match look_up(
                 Root::Above,
-                state.pd.get_region_by_id(request, state.scheduler_time()),
+                state
+                    .pd
+                    .look_up(None, request, GetRegionById, state.scheduler_time()),
             )
             .await
             {

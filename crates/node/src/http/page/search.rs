@@ -6,6 +6,7 @@ use axum::response::{IntoResponse, Redirect, Response};
 use maud::html;
 use serde::Deserialize;
 use strata_access::find_keyspace;
+use strata_control::calls;
 use strata_gateway::browser_search_link;
 use strata_keys::text::from_hex;
 use strata_keys::{Mode, memcomparable};
@@ -103,9 +104,12 @@ pub(in crate::http) async fn find(
         region_key: key.into(),
         ..Default::default()
     };
-    let lookup = state
-        .pd
-        .get_region(Request::new(request), state.scheduler_time());
+    let lookup = state.pd.look_up(
+        None,
+        Request::new(request),
+        calls::GetRegion,
+        state.scheduler_time(),
+    );
     match look_up(Root::Here, lookup).await {
         Ok((region, _)) => to(region.id),
         Err(page) => *page,
