@@ -42,7 +42,7 @@ impl Api {
             let gateway = Arc::downgrade(&gateway);
             Box::new(move || gateway.upgrade().map_or(0, |gateway| read(&gateway)) as f64)
         };
-        let metrics = backend.network.metrics.clone();
+        let metrics = backend.metrics.clone();
         metrics.register_http_api(gauge(Gateway::watchers), gauge(Gateway::memory_used));
         Ok(Arc::new(Api {
             gateway,
@@ -106,7 +106,7 @@ impl Drop for Api {
 }
 
 fn settings(backend: &Backend, node: OwnNode, stopping: watch::Receiver<bool>) -> Settings {
-    let (control, cluster) = (backend.control.clone(), backend.control.cluster().clone());
+    let (control, cluster) = (backend.control.clone(), backend.cluster.clone());
     let (access, grants) = (cluster.clone(), cluster.clone());
     let host = node.address.rsplit_once(':').map(|(host, _)| host);
     let hosts = backend.config.http_hosts().chain(host);

@@ -305,7 +305,7 @@ impl Node {
         host.disk.refresh();
         let control = Control::new(
             host.clone(),
-            cluster,
+            cluster.clone(),
             reports,
             control_options,
             logger.clone(),
@@ -315,7 +315,10 @@ impl Node {
             backend: Backend {
                 txn: txn_service(store.handle(), control.clone(), connections, &config),
                 slots: Slots::new(config.server.max_connections),
+                store: store.handle(),
+                metrics: network.metrics.clone(),
                 config,
+                cluster,
                 network,
                 host,
                 control,
@@ -343,23 +346,12 @@ impl Node {
         is_exposed: bool,
     ) -> Result<(), NodeError> {
         let sources = Sources {
-            slots: self.backend.slots.clone(),
-            callers: self.backend.network.callers.clone(),
             certificates,
             is_exposed,
-            control: self.backend.control.clone(),
-            store: self.store.handle(),
-            snapshots: self.backend.network.snapshots.clone(),
-            metrics: self.backend.network.metrics.clone(),
-            disk: self.backend.host.disk.clone(),
-            load: self.backend.host.load.clone(),
             build: options.build.clone(),
             flags: options.flags(),
-            txn: self.backend.txn.clone(),
         };
-        let overview = self
-            .overview
-            .start(sources, &self.stop.subscribe(), http::render);
+        let overview = self.overview.start(&self.backend, sources, http::render);
         let overview = overview.map_err(|error| {
             NodeError::Refused(format!(
                 "cannot start a thread: {error}; raise the process's thread limit"
@@ -411,26 +403,17 @@ impl Node {
         pipes: mpsc::Receiver<DuplexStream>,
         api: &Arc<Api>,
     ) -> BoxFuture<'static, ()> {
-        let (backend, cluster) = (&self.backend, self.backend.control.cluster());
+        let (backend, cluster) = (&self.backend, &self.backend.cluster);
         let mut port = backend.port();
         self.overview.register(&mut port.handlers);
         let pages = http::routes(HttpState {
+            backend: backend.clone(),
             overview: self.overview.clone(),
-            store_id: cluster.store_id,
             address: cluster.address(cluster.store_id).unwrap_or_default(),
-            cluster: cluster.clone(),
-            store: self.store.handle(),
-            snapshots: backend.network.snapshots.clone(),
-            control: backend.control.clone(),
-            metrics: backend.network.metrics.clone(),
-            txn: backend.txn.clone(),
-            disk: backend.host.disk.clone(),
-            slots: backend.slots.clone(),
             raft_engine: self.raft_engine,
             started: self.started,
             pd: port.pd.clone(),
             tools: port.tools.clone(),
-            config: backend.config.clone(),
         });
         let security = backend.network.connections.connector.security.as_deref();
         let pages = host_check::guard(pages, api.gateway.clone(), security);
@@ -448,7 +431,7 @@ impl Node {
         let address = options.advertised().to_owned();
         let api = Api::start(&self.backend, OwnNode { address, pipes })?;
         let serving = tokio::spawn(self.serve_port(listener, incoming, &api));
-        let cluster = self.backend.control.cluster();
+        let cluster = &self.backend.cluster;
         info!(self.logger, "serving";
             "address" => cluster.address(cluster.store_id).unwrap_or_default());
         let dialer = GrpcDialer::new(self.backend.network.connections.connector.clone());

@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use axum::Router;
 use futures::future::BoxFuture;
-use strata_control::Control;
+use strata_control::{Cluster, Control};
+use strata_raftstore::StoreHandle;
 use strata_txn::TxnService;
 use tokio::io::DuplexStream;
 use tokio::net::TcpListener;
@@ -13,6 +14,7 @@ use tokio::sync::{mpsc, watch};
 use crate::config::Config;
 use crate::config::sizing::Budgets;
 use crate::host::NodeHost;
+use crate::metrics::ServerMetrics;
 use crate::network::Network;
 use crate::pd::PdService;
 use crate::rpc::api_hook::ApiHook;
@@ -32,9 +34,16 @@ use crate::tikv::TikvService;
 use crate::transport::{ExchangeServer, SnapshotServer};
 
 /// The running parts of a node, which its services call.
+#[derive(Clone)]
 pub struct Backend {
     /// The node's settings.
     pub config: Config,
+    /// What the node knows about its cluster.
+    pub cluster: Arc<Cluster>,
+    /// The node's store.
+    pub store: StoreHandle,
+    /// The node's metrics.
+    pub metrics: Arc<ServerMetrics>,
     /// The connections to other nodes.
     pub network: Network,
     /// The store and its disk.
@@ -68,9 +77,15 @@ pub struct Port<'a> {
 impl Backend {
     /// Builds the services of the node's port.
     pub fn port(&self) -> Port<'_> {
-        let (store, network) = (&self.host.store, &self.network);
-        let (control, cluster) = (&self.control, self.control.cluster());
-        let (connections, metrics) = (&network.connections, &network.metrics);
+        let Backend {
+            cluster,
+            store,
+            metrics,
+            network,
+            control,
+            ..
+        } = self;
+        let connections = &network.connections;
         let waits = metrics.request_memory_waits.clone();
         let memory = Arc::new(RequestMemory::new(&self.config, waits));
         let tikv = TikvService {

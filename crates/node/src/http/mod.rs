@@ -9,6 +9,7 @@ mod sight;
 mod slow;
 mod tikv;
 
+use std::ops::Deref;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -18,44 +19,38 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use serde_json::{Value, json};
-use strata_control::{Cluster, Control, calls};
+use strata_control::calls;
 use strata_diagnosis::findings::GroupReport;
 use strata_diagnosis::pages::add_string_forms;
 use strata_diagnosis::pages::status::{Disk, StatusPage, WallClock};
 use strata_diagnosis::replicas::{REMOVED, Replicas, report};
 use strata_proto::pdpb::ScanRegionsRequest;
 use strata_proto::stratapb::StatusRequest;
-use strata_raftstore::{KNOWN_LEVEL, StoreHandle};
+use strata_raftstore::KNOWN_LEVEL;
 use strata_storage::RaftEngineKind;
-use strata_txn::TxnService;
 use tonic::Request;
 
 use crate::overview::Overview;
 use sight::Sight;
-use strata_server::config::Config;
-use strata_server::{
-    DiskSpace, PdService, ServerMetrics, Slots, SnapshotStreams, ToolService, protocol, render_txn,
-    render_usage,
-};
+use strata_server::{Backend, PdService, ToolService, protocol, render_txn, render_usage};
 
 /// State shared by the HTTP handlers.
 pub(crate) struct HttpState {
-    pub(crate) store_id: u64,
+    pub(crate) backend: Backend,
     pub(crate) address: String,
-    pub(crate) cluster: Arc<Cluster>,
-    pub(crate) store: StoreHandle,
-    pub(crate) snapshots: Arc<dyn SnapshotStreams>,
-    pub(crate) control: Arc<Control>,
-    pub(crate) metrics: Arc<ServerMetrics>,
-    pub(crate) txn: Arc<TxnService>,
-    pub(crate) disk: DiskSpace,
-    pub(crate) slots: Arc<Slots>,
     pub(crate) overview: Arc<Overview>,
     pub(crate) raft_engine: RaftEngineKind,
     pub(crate) started: Instant,
     pub(crate) pd: PdService,
     pub(crate) tools: ToolService,
-    pub(crate) config: Config,
+}
+
+impl Deref for HttpState {
+    type Target = Backend;
+
+    fn deref(&self) -> &Backend {
+        &self.backend
+    }
 }
 
 pub(crate) use page::render;
@@ -193,7 +188,7 @@ async fn replicas(State(state): Shared, RawQuery(query): RawQuery) -> Response {
 async fn status(State(state): Shared) -> Response {
     let regions = state.store.local_regions();
     let led = state.replicas().user_leaders;
-    let disk = state.disk.usage();
+    let disk = state.host.disk.usage();
     let page = StatusPage {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         supported_level: KNOWN_LEVEL,
@@ -233,7 +228,7 @@ async fn region_state(State(state): Shared, Path(id): Path<String>) -> Response 
     match state.store.region_state(region_id) {
         Some(region) => response(json::region_state(
             &region,
-            &state.snapshots.of_region(region_id),
+            &state.network.snapshots.of_region(region_id),
             &state.store.metrics().write_stages.samples_of(region_id),
             &state.metrics.samples_of(region_id),
         )),

@@ -23,7 +23,7 @@ pub(super) async fn list(State(state): Shared, sight: Sight) -> Response {
         SlowRequest {
             at_ms: request.at_ms,
             duration_ms: ms(request.duration_us),
-            store_id: state.store_id,
+            store_id: state.cluster.store_id,
             region_id: request.region_id,
             call: request.call.clone(),
             outcome: request.outcome.clone(),
@@ -43,7 +43,7 @@ pub(super) async fn list(State(state): Shared, sight: Sight) -> Response {
         }
     });
     let page = SlowPage {
-        store_id: state.store_id,
+        store_id: state.cluster.store_id,
         threshold_ms: SLOW.as_millis() as u64,
         requests: Vec::from_iter(requests),
     };

@@ -9,9 +9,8 @@ use nix::sys::time::TimeValLike;
 use parking_lot::Mutex;
 use prometheus::core::Collector;
 use prometheus::process_collector::ProcessCollector;
-use strata_raftstore::StoreHandle;
 
-use strata_server::{DiskSpace, ServerMetrics, memory_limit};
+use strata_server::{Backend, memory_limit};
 
 /// Throttled writes are counted as stalled once the engine pressure reaches this percentage. At
 /// this pressure, the throttle allows at most 16 MiB/s.
@@ -34,15 +33,13 @@ pub(super) struct Measured {
 
 /// Takes measurements from the operating system and the engines.
 pub(super) struct Measurer {
-    pub(super) disk: DiskSpace,
-    pub(super) store: StoreHandle,
-    pub(super) metrics: Arc<ServerMetrics>,
+    backend: Backend,
     process: ProcessCollector,
     latest: Arc<Mutex<Measured>>,
 }
 
 impl Measurer {
-    pub(super) fn new(disk: DiskSpace, store: StoreHandle, metrics: Arc<ServerMetrics>) -> Self {
+    pub(super) fn new(backend: Backend) -> Self {
         let latest = Measured {
             at: Instant::now(),
             cpu_seconds: 0.0,
@@ -53,9 +50,7 @@ impl Measurer {
             stalled_seconds: 0.0,
         };
         Measurer {
-            disk,
-            store,
-            metrics,
+            backend,
             process: ProcessCollector::for_self(),
             latest: Arc::new(Mutex::new(latest)),
         }
@@ -70,15 +65,16 @@ impl Measurer {
     pub(super) fn measure(&self) {
         let before = *self.latest.lock();
         let is_stalled = self.check_engines(before.at.elapsed());
-        self.disk.refresh();
+        let Backend { host, metrics, .. } = &self.backend;
+        host.disk.refresh();
         let process = self.process.collect();
         let of_process = |name: &str| {
             let mut found = process.iter().filter(|family| family.name() == name);
             let metric = found.next().and_then(|family| family.get_metric().first());
             metric.map_or(0, |metric| metric.get_gauge().get_value() as u64)
         };
-        let written = written_bytes() as f64 - self.metrics.disk_written.get();
-        self.metrics.disk_written.inc_by(written.max(0.0));
+        let written = written_bytes() as f64 - metrics.disk_written.get();
+        metrics.disk_written.inc_by(written.max(0.0));
         let usage = getrusage(UsageWho::RUSAGE_SELF);
         let cpu = usage.map_or(0, |usage| {
             usage.user_time().num_microseconds() + usage.system_time().num_microseconds()
@@ -102,14 +98,14 @@ impl Measurer {
 
     /// Updates the engine metrics, and returns whether either engine is stalling writes.
     fn check_engines(&self, since: Duration) -> bool {
-        let engines = self.store.pressure();
+        let (engines, metrics) = (self.backend.store.pressure(), &self.backend.metrics);
         let mut is_any = false;
         for (name, pressure) in [("kv", engines.kv), ("raft", engines.raft)] {
             for (gauge, value) in [
-                (&self.metrics.engine_flushes, pressure.flushes),
-                (&self.metrics.engine_compactions, pressure.compactions),
-                (&self.metrics.engine_memtable_bytes, pressure.memtable_bytes),
-                (&self.metrics.engine_pending_bytes, pressure.pending_bytes),
+                (&metrics.engine_flushes, pressure.flushes),
+                (&metrics.engine_compactions, pressure.compactions),
+                (&metrics.engine_memtable_bytes, pressure.memtable_bytes),
+                (&metrics.engine_pending_bytes, pressure.pending_bytes),
             ] {
                 gauge.with_label_values(&[name]).set(value as f64);
             }
@@ -118,15 +114,12 @@ impl Measurer {
                 ("compaction", pressure.written.compaction),
                 ("reclamation", pressure.written.reclamation),
             ] {
-                let total = self
-                    .metrics
-                    .engine_written
-                    .with_label_values(&[name, reason]);
+                let total = metrics.engine_written.with_label_values(&[name, reason]);
                 total.inc_by((bytes as f64 - total.get()).max(0.0));
             }
             let is_stalled = pressure.is_stopped || pressure.is_delayed;
             let seconds = if is_stalled { since.as_secs_f64() } else { 0.0 };
-            let stalled = &self.metrics.engine_stalled;
+            let stalled = &metrics.engine_stalled;
             stalled.with_label_values(&[name]).inc_by(seconds);
             is_any |= is_stalled || pressure.percent >= THROTTLED_PERCENT;
         }

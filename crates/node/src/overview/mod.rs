@@ -32,17 +32,11 @@ use strata_diagnosis::replicas::ReplicaCounter;
 use strata_diagnosis::{Evidence, Observer};
 use strata_proto::metapb::Region;
 use strata_proto::stratapb::{NodeSummary, UsageReport};
-use strata_raftstore::StoreHandle;
-use strata_txn::TxnService;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 
-use strata_server::load::Load;
-use strata_server::{
-    Callers, CertificateMonitor, Connections, DiskSpace, ServerMetrics, Slots, SnapshotStreams,
-    wall_clock_ms,
-};
+use strata_server::{Backend, CertificateMonitor, Connections, wall_clock_ms};
 
 pub(crate) use busy_keys::{BusyKeys, KeyMap};
 pub(crate) use busy_prefixes::PrefixMap;
@@ -85,21 +79,12 @@ impl Plot {
 /// Produces the cluster page from the state, the time on its clock, and the wall-clock time.
 type Render = fn(&State, Duration, u64) -> String;
 
-/// Sources of this node's summary.
+/// What this node's summary needs besides the [`Backend`].
 pub(crate) struct Sources {
-    pub(crate) control: Arc<Control>,
-    pub(crate) store: StoreHandle,
-    pub(crate) snapshots: Arc<dyn SnapshotStreams>,
-    pub(crate) metrics: Arc<ServerMetrics>,
-    pub(crate) disk: DiskSpace,
-    pub(crate) slots: Arc<Slots>,
-    pub(crate) callers: Arc<Callers>,
     /// The certificate monitor, or `None` without TLS.
     pub(crate) certificates: Option<Arc<CertificateMonitor>>,
     /// Whether the node listens beyond loopback.
     pub(crate) is_exposed: bool,
-    pub(crate) load: Arc<Load>,
-    pub(crate) txn: Arc<TxnService>,
     /// The binary's version and commit.
     pub(crate) build: String,
     pub(crate) flags: Flags,
@@ -164,15 +149,11 @@ impl Overview {
     /// Starts the threads that update the overview until the node stops.
     pub(crate) fn start(
         self: &Arc<Self>,
+        backend: &Backend,
         sources: Sources,
-        stopping: &watch::Receiver<bool>,
         render: Render,
     ) -> std::io::Result<Vec<JoinHandle<()>>> {
-        let measurer = Measurer::new(
-            sources.disk.clone(),
-            sources.store.clone(),
-            sources.metrics.clone(),
-        );
+        let (measurer, stopping) = (Measurer::new(backend.clone()), &backend.stopping);
         let mut tasks = Vec::new();
         // Check the certificates on a separate thread, so that a hung certificate volume is not
         // reported as a hung data disk.
@@ -182,7 +163,8 @@ impl Overview {
         }
         let latest = measurer.latest();
         let measuring = every_second("measure", stopping.clone(), move || measurer.measure())?;
-        let (overview, mut builder) = (self.clone(), SummaryBuilder::new(sources, latest));
+        let overview = self.clone();
+        let mut builder = SummaryBuilder::new(backend.clone(), sources, latest);
         let watching = every_second("overview", stopping.clone(), move || {
             overview.tick(&mut builder, render);
         })?;
@@ -192,14 +174,14 @@ impl Overview {
 
     fn tick(&self, builder: &mut SummaryBuilder, render: Render) {
         let mut summary = builder.current(&self.replicas);
-        summary.usage = self.usage(&builder.sources.control);
+        let Backend {
+            control, metrics, ..
+        } = &builder.backend;
+        summary.usage = self.usage(control);
         let backups = summary.gc.iter().flat_map(|gc| &gc.backups);
-        builder.sources.metrics.set_backup_lags(backups);
+        metrics.set_backup_lags(backups);
         let topology = summary.scheduling.iter().flat_map(|all| &all.topology);
-        builder
-            .sources
-            .metrics
-            .set_round_trips(topology.flat_map(|all| &all.round_trips));
+        metrics.set_round_trips(topology.flat_map(|all| &all.round_trips));
         let (mut state, now) = self.state();
         let at_ms = wall_clock_ms();
         state.on_summary(now, at_ms, summary.clone());
@@ -207,7 +189,7 @@ impl Overview {
         (state.key_names, state.has_login) = (KeyNames::of_policy(&policy), policy.enabled);
         state.tick(now);
         *self.own.lock() = summary;
-        self.evaluate(&mut state, &builder.sources.control, render);
+        self.evaluate(&mut state, control, render);
         if state.take_own_news() {
             self.has_news.notify_one();
         }
@@ -215,7 +197,7 @@ impl Overview {
         // and the cluster would wrongly appear healthy.
         for &kind in Kind::ALL.iter().filter(|_| state.is_ready) {
             let is_present = state.is_present(kind, self.begun.elapsed());
-            builder.sources.metrics.set_finding(kind.name(), is_present);
+            metrics.set_finding(kind.name(), is_present);
         }
     }
 

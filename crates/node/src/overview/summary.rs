@@ -14,7 +14,7 @@ use super::Sources;
 use super::measure::Measured;
 use super::transactions::{self, TxnTotals};
 use strata_server::load::summarise;
-use strata_server::{CallTotals, wall_clock_ms};
+use strata_server::{Backend, CallTotals, wall_clock_ms};
 
 /// Window over which rates are computed.
 const RATE_TIME: Duration = Duration::from_secs(10);
@@ -37,7 +37,8 @@ struct Counted {
 
 /// Builds successive summaries, and keeps the earlier counter values needed for rates.
 pub(super) struct SummaryBuilder {
-    pub(super) sources: Sources,
+    pub(super) backend: Backend,
+    sources: Sources,
     measured: Arc<Mutex<Measured>>,
     started_ms: u64,
     /// Recent counter values, oldest first. They span at least [`RATE_TIME`] once the node has run
@@ -52,8 +53,9 @@ pub(super) struct SummaryBuilder {
 }
 
 impl SummaryBuilder {
-    pub(super) fn new(sources: Sources, measured: Arc<Mutex<Measured>>) -> Self {
+    pub(super) fn new(backend: Backend, sources: Sources, measured: Arc<Mutex<Measured>>) -> Self {
         SummaryBuilder {
+            backend,
             sources,
             measured,
             started_ms: wall_clock_ms(),
@@ -70,22 +72,27 @@ impl SummaryBuilder {
     pub(super) fn current(&mut self, counter: &ReplicaCounter) -> NodeSummary {
         let begun = Instant::now();
         if begun >= self.next {
-            self.last = self.build(&counter.current(&self.sources.store.local_regions()));
+            self.last = self.build(&counter.current(&self.backend.store.local_regions()));
             self.next = begun + begun.elapsed() * IDLE_FACTOR;
         }
-        self.last.connectivity = self.sources.control.connectivity();
-        self.last.connection_shortage = self.sources.slots.shortage().unwrap_or_default();
+        self.last.connectivity = self.backend.control.connectivity();
+        self.last.connection_shortage = self.backend.slots.shortage().unwrap_or_default();
         self.last.clone()
     }
 
     fn build(&mut self, replicas: &Replicas) -> NodeSummary {
-        let mut basic = summarize(&self.sources.control, replicas);
+        let mut basic = summarize(&self.backend.control, replicas);
         let (leaderless, _) = replicas.leaderless(basic.connectivity.as_ref());
         let figures = self.figures(basic.figures.unwrap_or_default(), replicas, leaderless);
         for lag in &mut basic.lagging {
-            lag.snapshots_sent = self.sources.snapshots.of_region(lag.region_id).sent;
+            lag.snapshots_sent = self.backend.network.snapshots.of_region(lag.region_id).sent;
         }
-        let Sources { control, load, .. } = &self.sources;
+        let Backend {
+            control,
+            txn,
+            network,
+            ..
+        } = &self.backend;
         let certificates = self.sources.certificates.as_ref();
         NodeSummary {
             build: self.sources.build.clone(),
@@ -93,23 +100,23 @@ impl SummaryBuilder {
             started_ms: self.started_ms,
             figures: Some(figures),
             busy_region: control.reports().busy_region().map(summarise),
-            key_load: Some(load.last_period()),
+            key_load: Some(self.backend.host.load.last_period()),
             certificate: certificates.map(|monitor| monitor.report()),
             transactions: self.transactions(),
-            gc: transactions::gc(&self.sources),
+            gc: transactions::gc(&self.backend),
             slow: Some(SlowRequests {
                 requests: self
-                    .sources
+                    .backend
                     .metrics
                     .slow
                     .newest(SLOW_REQUESTS_MAX, wall_clock_ms()),
             }),
-            old_locks: self.sources.txn.old_locks(),
-            has_refused_v1: self.sources.txn.has_refused_v1(),
-            oversized: transactions::oversized(&self.sources),
-            actions: self.sources.callers.actions.list(),
+            old_locks: txn.old_locks(),
+            has_refused_v1: txn.has_refused_v1(),
+            oversized: transactions::oversized(&self.backend),
+            actions: network.callers.actions.list(),
             is_open: self.sources.is_exposed && !control.cluster().access().enabled,
-            ambiguous_names: self.sources.callers.ambiguous_names(),
+            ambiguous_names: network.callers.ambiguous_names(),
             ..basic
         }
     }
@@ -118,16 +125,16 @@ impl SummaryBuilder {
     fn transactions(&self) -> Option<TxnFigures> {
         let (first, last) = (self.counted.front()?, self.counted.back()?);
         let seconds = last.at.duration_since(first.at).as_secs_f64().max(0.001);
-        transactions::figures(&self.sources.txn, first.txn, last.txn, seconds)
+        transactions::figures(&self.backend.txn, first.txn, last.txn, seconds)
     }
 
     fn figures(&mut self, basic: NodeFigures, replicas: &Replicas, leaderless: u64) -> NodeFigures {
         let measured = *self.measured.lock();
-        let (metrics, store) = (&self.sources.metrics, self.sources.store.metrics());
+        let (metrics, store) = (&self.backend.metrics, self.backend.store.metrics());
         let now = Counted {
             at: Instant::now(),
             calls: metrics.call_totals(),
-            txn: TxnTotals::of(self.sources.txn.metrics()),
+            txn: TxnTotals::of(self.backend.txn.metrics()),
             cpu_seconds: measured.cpu_seconds,
             stalled_seconds: measured.stalled_seconds,
         };
@@ -160,7 +167,7 @@ impl SummaryBuilder {
             stalled: rate(first.stalled_seconds, last.stalled_seconds).min(1.0),
             elections_lately,
             snapshots_installed: store.snapshots_installed.get(),
-            raw_v1_bytes: self.sources.store.family_bytes(Cf::Raw),
+            raw_v1_bytes: self.backend.store.family_bytes(Cf::Raw),
             measured_seconds_ago: measured.at.elapsed().as_secs_f64(),
             ..basic
         };

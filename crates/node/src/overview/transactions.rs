@@ -7,7 +7,7 @@ use bytes::Bytes;
 use strata_proto::stratapb::{GcSummary, OpenGcRound, OversizedRegion, TxnFigures};
 use strata_txn::{Timestamp, TxnMetrics, TxnService};
 
-use super::Sources;
+use strata_server::Backend;
 use strata_server::load::truncate_key;
 
 /// Maximum number of oversized regions in a summary.
@@ -68,9 +68,9 @@ pub(super) fn figures(
 }
 
 /// Returns the progress of garbage collection, or `None` unless this node leads region 1.
-pub(super) fn gc(sources: &Sources) -> Option<GcSummary> {
-    let scheduler = sources.control.leading()?;
-    let progress = scheduler.coordinator.gc_progress(sources.store.now());
+pub(super) fn gc(backend: &Backend) -> Option<GcSummary> {
+    let scheduler = backend.control.leading()?;
+    let progress = scheduler.coordinator.gc_progress(backend.store.now());
     let millis = |time: Duration| time.as_millis() as u64;
     let short = |text: &str| text.chars().take(TEXT_MAX).collect();
     let open_round = progress.open_round.map(|(age, key)| OpenGcRound {
@@ -79,15 +79,15 @@ pub(super) fn gc(sources: &Sources) -> Option<GcSummary> {
         region_id: scheduler.region_id_at(&key).unwrap_or(0),
         failure: short(&progress.failure),
     });
-    let due_ms = sources
+    let due_ms = backend
         .store
         .wall_ms()
-        .saturating_sub(millis(sources.control.options().gc.life_time));
+        .saturating_sub(millis(backend.control.options().gc.life_time));
     let point = Some(progress.safe_points.txn).filter(|point| *point != Timestamp::ZERO);
     Some(GcSummary {
         term: scheduler.term,
         gc_safe_point: progress.safe_points.gc.0,
-        round_interval_ms: millis(sources.control.options().gc.round_interval()),
+        round_interval_ms: millis(backend.control.options().gc.round_interval()),
         open_round,
         backups: scheduler.backup_lags(),
         held_by: short(&progress.held_by),
@@ -96,11 +96,11 @@ pub(super) fn gc(sources: &Sources) -> Option<GcSummary> {
 }
 
 /// Returns the oversized regions that this store leads, largest first.
-pub(super) fn oversized(sources: &Sources) -> Vec<OversizedRegion> {
-    let proposed = sources.control.reports().oversized(sources.store.now());
+pub(super) fn oversized(backend: &Backend) -> Vec<OversizedRegion> {
+    let proposed = backend.control.reports().oversized(backend.store.now());
     let led = |(region_id, key): (u64, Bytes)| {
-        let state = sources.store.region_state(region_id)?;
-        let is_led = state.leader?.store_id == sources.control.cluster().store_id;
+        let state = backend.store.region_state(region_id)?;
+        let is_led = state.leader?.store_id == backend.cluster.store_id;
         is_led.then_some(OversizedRegion {
             region_id,
             bytes: state.size_bytes,
