@@ -31,7 +31,7 @@ use crate::services::health::HealthService;
 use crate::services::stores::TransportService;
 use crate::services::tools::ToolService;
 use crate::tikv::TikvService;
-use crate::transport::{ExchangeServer, SnapshotServer};
+use crate::transport::SnapshotServer;
 
 /// The running parts of a node, which its services call.
 #[derive(Clone)]
@@ -71,7 +71,6 @@ pub struct Port<'a> {
     backend: &'a Backend,
     pools: Arc<Pools>,
     memory: Arc<RequestMemory>,
-    exchange: ExchangeServer,
 }
 
 impl Backend {
@@ -118,12 +117,6 @@ impl Backend {
             watchers: self.host.watchers.clone(),
             scrubber: self.scrubber.clone(),
         };
-        let exchange = ExchangeServer {
-            transport: network.raft.clone(),
-            store: store.clone(),
-            control: control.clone(),
-            stopping: self.stopping.clone(),
-        };
         let transport = TransportService {
             snapshots: SnapshotServer {
                 transport: network.raft.clone(),
@@ -149,7 +142,6 @@ impl Backend {
             backend: self,
             pools,
             memory,
-            exchange,
         }
     }
 }
@@ -186,7 +178,7 @@ impl Port<'_> {
                 router: pages,
                 api: Some(api),
                 forwarded_hosts: Some(network.connections.clone()),
-                exchange: Some(self.exchange),
+                exchange: Some(network.raft.clone()),
                 access: Access::All,
                 is_identified: false,
                 caller: None,

@@ -38,7 +38,7 @@ use super::wire;
 use crate::connections::Connections;
 use crate::protocol;
 use crate::security::{Access, Caller, token};
-use crate::transport::ExchangeServer;
+use crate::transport::RaftTransport;
 
 /// Path prefix of TiKV's service, whose calls may ask to be forwarded.
 const TIKV_PATH: &str = "/tikvpb.Tikv/";
@@ -92,7 +92,7 @@ pub(crate) struct PortServices {
     /// If set, finds the target store of a TiKV call that asks to be forwarded.
     pub(crate) forwarded_hosts: Option<Arc<Connections>>,
     /// If set, serves Raft message streams from other stores.
-    pub(crate) exchange: Option<ExchangeServer>,
+    pub(crate) exchange: Option<Arc<RaftTransport>>,
     /// What the connection may access.
     pub(crate) access: Access,
     /// Whether a certificate or a token names the caller.

@@ -41,7 +41,6 @@ use crate::metrics::ServerMetrics;
 #[cfg(test)]
 pub(crate) use frames::messages_between;
 pub use frames::{EMPTY_FRAME, FrameError, FrameReader, PREFACE, Ping, put_frame, put_messages};
-pub(crate) use receiver::ExchangeServer;
 pub use snapshot::{Attached, RegionSnapshots, SnapshotStreams, SnapshotTransfer};
 pub(crate) use snapshot::{AttachedStore, SnapshotLink, SnapshotReplyStream, SnapshotServer};
 

@@ -14,26 +14,22 @@
 //! `snapshot` for snapshot streams.
 
 use std::io;
-use std::sync::Arc;
 use std::time::Duration;
 
 use prost::Message as _;
 use slog::{debug, info};
-use strata_control::Control;
 use strata_control::membership::boot_of;
 use strata_net::{ReadHalf, Socket, WriteHalf};
 use strata_proto::stratapb::StoreHello;
-use strata_raftstore::StoreHandle;
 use tokio::io::AsyncWriteExt;
-use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
 
-use super::RaftTransport;
 use super::frames::{
     Assembly, EMPTY_FRAME, FrameError, FrameReader, Ping, messages_between, pulse_of_frame,
     put_frame,
 };
 use super::handshake::{HANDSHAKE_BYTES_MAX, refusal};
+use super::{RaftTransport, Running};
 
 /// The allowed range of `transport.keepalive`.
 const KEEPALIVE_MIN: Duration = Duration::from_millis(100);
@@ -41,15 +37,6 @@ const KEEPALIVE_MAX: Duration = Duration::from_secs(600);
 /// Number of missed pings after which a sender counts as dead. The sender pings every
 /// `transport.keepalive`.
 const SILENT_PINGS_MAX: u32 = 5;
-
-/// Serves incoming Raft message streams.
-#[derive(Clone)]
-pub(crate) struct ExchangeServer {
-    pub(crate) transport: Arc<RaftTransport>,
-    pub(crate) store: StoreHandle,
-    pub(crate) control: Arc<Control>,
-    pub(crate) stopping: watch::Receiver<bool>,
-}
 
 /// A stream whose handshake was accepted.
 struct AcceptedStream {
@@ -64,12 +51,18 @@ struct AcceptedStream {
     socket: WriteHalf,
 }
 
-impl ExchangeServer {
+impl RaftTransport {
+    fn running(&self) -> &Running {
+        self.running
+            .get()
+            .expect("the transport starts before the port")
+    }
+
     /// Serves a connection that starts with the preface: completes the handshake, then delivers
     /// messages until the stream ends or the node stops. If `denied` is set, the handshake is
     /// refused with that reason.
-    pub(crate) async fn serve(self, socket: Socket, denied: Option<String>) {
-        let mut stopping = self.stopping.clone();
+    pub(crate) async fn serve(&self, socket: Socket, denied: Option<String>) {
+        let mut stopping = self.running().stopping.clone();
         let ended = tokio::select! {
             ended = self.take(socket, denied) => ended,
             _ = stopping.changed() => return,
@@ -77,24 +70,24 @@ impl ExchangeServer {
         match ended {
             Ok(()) => {}
             Err(FrameError::Closed) => {
-                debug!(self.transport.logger, "inbound store stream closed");
+                debug!(self.logger, "inbound store stream closed");
             }
             Err(error) => {
-                self.transport.metrics.connections_failed.inc();
-                debug!(self.transport.logger, "inbound store stream failed"; "reason" => %error);
+                self.metrics.connections_failed.inc();
+                debug!(self.logger, "inbound store stream failed"; "reason" => %error);
             }
         }
     }
 
     async fn take(&self, socket: Socket, denied: Option<String>) -> Result<(), FrameError> {
-        let time_limit = self.transport.config.handshake_time;
+        let time_limit = self.config.handshake_time;
         let stream = timeout(time_limit, self.handshake(socket, denied))
             .await
             .map_err(|_| FrameError::Silent(time_limit))??;
         let Some(stream) = stream else {
             return Ok(());
         };
-        info!(self.transport.logger, "inbound store stream established"; "peer_store" => stream.store_id);
+        info!(self.logger, "inbound store stream established"; "peer_store" => stream.store_id);
         self.receive(stream).await
     }
 
@@ -109,12 +102,14 @@ impl ExchangeServer {
         frames.preface().await?;
         let hello = StoreHello::decode(frames.next(HANDSHAKE_BYTES_MAX).await?)?;
         let reply = match denied {
-            None => self.transport.accept(&hello).await,
+            None => self.accept(&hello).await,
             Some(reason) => refusal(&reason),
         };
         let accepted = reply.refusal.is_empty();
         if accepted && hello.wall_ms > 0 {
-            self.control.on_wall_clock(hello.store_id, hello.wall_ms);
+            self.running()
+                .control
+                .on_wall_clock(hello.store_id, hello.wall_ms);
         }
         let mut response = Vec::new();
         put_frame(&mut response, &reply);
@@ -133,8 +128,9 @@ impl ExchangeServer {
 
     /// Delivers messages, and sends pongs.
     async fn receive(&self, mut stream: AcceptedStream) -> Result<(), FrameError> {
-        let to_store_id = self.transport.cluster.store_id;
-        let frame_bytes_max = self.transport.message_bytes_max;
+        let Running { store, control, .. } = self.running();
+        let to_store_id = self.cluster.store_id;
+        let frame_bytes_max = self.message_bytes_max;
         let pause = stream.keepalive / 2;
         let mut pongs = interval_at(Instant::now() + pause, pause);
         pongs.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -144,7 +140,7 @@ impl ExchangeServer {
             let frame = tokio::select! {
                 biased;
                 _ = pongs.tick() => {
-                    let cluster = &self.transport.cluster;
+                    let cluster = &self.cluster;
                     let refusal = cluster.stream_refusal(stream.store_id, stream.level, stream.boot);
                     if let Some(refusal) = refusal {
                         return Err(FrameError::Refused(refusal.reason));
@@ -165,7 +161,7 @@ impl ExchangeServer {
             };
             if let Some(ping) = Ping::of_frame(&frame) {
                 if let Some(wall_ms) = ping.wall_ms {
-                    self.control.on_wall_clock(stream.store_id, wall_ms);
+                    control.on_wall_clock(stream.store_id, wall_ms);
                 }
                 send_pong(&stream.socket)?;
                 continue;
@@ -173,16 +169,16 @@ impl ExchangeServer {
             // Let other tasks run, because a TLS read may never yield while data is available.
             tokio::task::coop::consume_budget().await;
             if let Some(pulse) = pulse_of_frame(&frame)? {
-                self.control.on_pulse(stream.store_id, pulse);
+                control.on_pulse(stream.store_id, pulse);
                 continue;
             }
             let Some(frame) = assembly.add(frame, frame_bytes_max)? else {
                 continue;
             };
             let (fitting, refused) = messages_between(frame, stream.store_id, to_store_id)?;
-            self.transport.metrics.transport_refused.inc_by(refused);
+            self.metrics.transport_refused.inc_by(refused);
             if !fitting.is_empty() {
-                self.store.deliver(fitting);
+                store.deliver(fitting);
             }
         }
     }
