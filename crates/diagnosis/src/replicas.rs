@@ -14,7 +14,7 @@ use strata_proto::metapb::PeerRole;
 use strata_proto::stratapb::{Connectivity, LaggingReplica, ReplicaGroup};
 use strata_raftstore::{LocalRegion, LocalRegions, RegionsStamp, SYSTEM_REGION_ID};
 
-use crate::findings::{REGIONS_NAMED, ReplicaReport, merge_groups};
+use crate::findings::{REGIONS_NAMED, merge_groups};
 
 /// Why a removed node serves no page about its cluster.
 pub const REMOVED: &str = "this store was removed from the cluster";
@@ -176,16 +176,6 @@ fn voters(entry: &LocalRegion) -> impl Iterator<Item = u64> {
     let peers = entry.region.peers.iter();
     let voters = peers.filter(|peer| peer.role() != PeerRole::Learner);
     voters.map(|peer| peer.store_id)
-}
-
-/// Describes one replica.
-pub fn report(entry: &LocalRegion) -> ReplicaReport {
-    ReplicaReport {
-        region_id: entry.region.id,
-        voters: voters(entry).collect(),
-        leader: entry.leader().map(|leader| leader.store_id),
-        term: entry.view.term(),
-    }
 }
 
 #[cfg(test)]

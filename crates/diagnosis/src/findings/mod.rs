@@ -63,43 +63,6 @@ const SINGLE_KEY_SHARE: f64 = 0.5;
 /// For comparison, restarting all nodes causes three elections per region.
 const ELECTIONS_PER_REGION: u64 = 6;
 
-/// A replica, as reported by its store.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ReplicaReport {
-    /// The region's ID. Region 1 holds the scheduler's state.
-    pub region_id: u64,
-    /// Stores whose replicas vote.
-    pub voters: Vec<u64>,
-    /// The leader's store, if this replica knows the leader.
-    pub leader: Option<u64>,
-    /// Term of this replica.
-    pub term: u64,
-}
-
-/// The JSON form of a [`ReplicaGroup`]: the replicas of a store with the same voters and leader.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct GroupReport {
-    /// Stores whose replicas vote.
-    pub voters: Vec<u64>,
-    /// The leader's store, if there is a leader.
-    pub leader: Option<u64>,
-    /// Number of regions.
-    pub regions: u64,
-    /// A sample of the regions.
-    pub region_ids: Vec<u64>,
-}
-
-impl From<ReplicaGroup> for GroupReport {
-    fn from(group: ReplicaGroup) -> Self {
-        GroupReport {
-            voters: group.voters,
-            leader: Some(group.leader).filter(|id| *id != 0),
-            regions: group.regions,
-            region_ids: group.region_ids,
-        }
-    }
-}
-
 /// The JSON form of a [`StoreVerdict`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VerdictReport {
@@ -239,21 +202,6 @@ impl fmt::Display for Finding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: {}; {}", self.notice, self.cause, self.help)
     }
-}
-
-/// Groups a store's replicas by voters and leader, for its summary.
-#[must_use]
-pub fn groups(replicas: impl IntoIterator<Item = ReplicaReport>) -> Vec<ReplicaGroup> {
-    // Skip uninitialized peers. They have no list of voters until their snapshot arrives.
-    let replicas = replicas
-        .into_iter()
-        .filter(|replica| !replica.voters.is_empty());
-    merge_groups(replicas.map(|replica| ReplicaGroup {
-        voters: replica.voters,
-        leader: replica.leader.unwrap_or(0),
-        regions: 1,
-        region_ids: vec![replica.region_id],
-    }))
 }
 
 /// Combines the groups that have the same voters and leader, and keeps at most `GROUPS_MAX` of

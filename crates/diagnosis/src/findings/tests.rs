@@ -7,19 +7,24 @@ use strata_control::membership::{Cause, Refusal};
 use strata_control::{Link, Problem};
 use strata_proto::stratapb::{BusyRegion, CertificateReport, LaggingReplica, NodeFigures};
 
+/// Returns the group that consists of one replica.
+fn replica(region_id: u64, voters: Vec<u64>, leader: Option<u64>) -> ReplicaGroup {
+    ReplicaGroup {
+        voters,
+        leader: leader.unwrap_or(0),
+        regions: 1,
+        region_ids: vec![region_id],
+    }
+}
+
 /// Returns node `store_id` of a cluster whose six regions each have replicas on stores 1 to 3.
 fn node(store_id: u64, leader: Option<u64>) -> NodeView {
-    let replica = |region_id| ReplicaReport {
-        region_id,
-        voters: vec![1, 2, 3],
-        leader,
-        term: 7,
-    };
+    let replica = |region_id| replica(region_id, vec![1, 2, 3], leader);
     NodeView {
         store_id,
         address: format!("host-{store_id}:2379"),
         summary: Some(NodeSummary {
-            groups: groups((1..=6).map(replica)),
+            groups: merge_groups((1..=6).map(replica)),
             build: "0.1.0 aa".into(),
             figures: Some(NodeFigures {
                 disk_bytes: 100 << 30,
@@ -209,27 +214,10 @@ fn cut_link_is_named_once() {
     assert!(!found.kind.is_tolerable());
 }
 
-#[test]
-fn uninitialized_replica_is_not_counted() {
-    let empty = ReplicaReport {
-        region_id: 9,
-        voters: Vec::new(),
-        leader: None,
-        term: 1,
-    };
-    assert!(groups([empty]).is_empty());
-}
-
 /// Each region of this cluster has a single replica.
 #[test]
 fn regions_with_only_unresponsive_voters_are_reported() {
-    let replica = |store_id: u64| ReplicaReport {
-        region_id: store_id * 10,
-        voters: vec![store_id],
-        leader: Some(store_id),
-        term: 7,
-    };
-    let alone = |store_id| groups([replica(store_id)]);
+    let alone = |store_id: u64| vec![replica(store_id * 10, vec![store_id], Some(store_id))];
     let mut nodes = [node(1, None), silent(2)];
     nodes[0].summary.as_mut().unwrap().groups = alone(1);
     nodes[1].groups = alone(2);
@@ -325,13 +313,10 @@ fn lagging_replica_mixed_builds_and_unready_node_are_reported() {
 
 #[test]
 fn truncated_summary_keeps_leaderless_regions() {
-    let replica = |region_id: u64| ReplicaReport {
-        region_id,
-        voters: vec![1, region_id % 1000 + 2, region_id % 999 + 2000],
-        leader: (region_id != 40_000).then_some(1),
-        term: 1,
-    };
-    let groups = groups((1..50_000).map(replica));
+    let groups = merge_groups((1..50_000).map(|id: u64| {
+        let voters = vec![1, id % 1000 + 2, id % 999 + 2000];
+        replica(id, voters, (id != 40_000).then_some(1))
+    }));
     assert_eq!(groups.len(), GROUPS_MAX);
     assert_eq!(groups[0].region_ids, [40_000]);
 }

@@ -12,7 +12,7 @@ use strata_proto::metapb::Region;
 use strata_proto::stratapb::{NodeSummary, ReplicaGroup, UsageReport};
 
 use crate::evidence::Evidence;
-use crate::findings::{Finding, Kind, NodeView, ReplicaReport, arrange, findings, groups};
+use crate::findings::{Finding, Kind, NodeView, arrange, findings, merge_groups};
 use crate::flags;
 use crate::key_names::KeyNames;
 use crate::pages::why::WhyPage;
@@ -115,11 +115,11 @@ impl Observer {
     /// was bootstrapped.
     #[must_use]
     pub fn new(own_id: u64, now: Duration, layout: &[Region]) -> Self {
-        let layout = groups(layout.iter().map(|region| ReplicaReport {
-            region_id: region.id,
+        let layout = merge_groups(layout.iter().map(|region| ReplicaGroup {
             voters: region.peers.iter().map(|peer| peer.store_id).collect(),
-            leader: None,
-            term: 0,
+            leader: 0,
+            regions: 1,
+            region_ids: vec![region.id],
         }));
         Observer {
             own_id,

@@ -14,16 +14,15 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use axum::Router;
-use axum::extract::{DefaultBodyLimit, Path, RawQuery, State};
+use axum::extract::{DefaultBodyLimit, Path, State};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use serde_json::{Value, json};
 use strata_control::calls;
-use strata_diagnosis::findings::GroupReport;
 use strata_diagnosis::pages::add_string_forms;
 use strata_diagnosis::pages::status::{Disk, StatusPage, WallClock};
-use strata_diagnosis::replicas::{REMOVED, Replicas, report};
+use strata_diagnosis::replicas::{REMOVED, Replicas};
 use strata_proto::pdpb::ScanRegionsRequest;
 use strata_proto::stratapb::StatusRequest;
 use strata_raftstore::KNOWN_LEVEL;
@@ -163,26 +162,19 @@ async fn why(State(state): Shared, sight: Sight) -> Response {
     response(json!(page))
 }
 
-/// Returns this store's replicas. With the query `?grouped`, the replicas are grouped by voters
-/// and leader.
-async fn replicas(State(state): Shared, RawQuery(query): RawQuery) -> Response {
-    if query.as_deref() == Some("grouped") {
-        let groups = state
-            .replicas()
-            .groups(state.control.connectivity().as_ref());
-        let groups = Vec::from_iter(groups.into_iter().map(GroupReport::from));
-        return response(json!({ "groups": groups }));
-    }
-    // Render the list on a blocking thread. A long list would occupy a network thread for too long,
-    // and those threads also run Raft.
-    let regions = state.store.local_regions();
-    let list = move || {
-        response(json!(Vec::from_iter(
-            regions.iter().map(|entry| report(entry))
-        )))
-    };
-    let listed = tokio::task::spawn_blocking(list).await;
-    listed.unwrap_or_else(|_| refuse(StatusCode::SERVICE_UNAVAILABLE, "this node is stopping"))
+/// Returns this store's replicas, grouped by voters and leader.
+async fn replicas(State(state): Shared) -> Response {
+    let stores = state.control.connectivity();
+    let groups = state.replicas().groups(stores.as_ref());
+    let groups = groups.iter().map(|group| {
+        json!({
+            "voters": group.voters,
+            "leader": Some(group.leader).filter(|id| *id != 0),
+            "regions": group.regions,
+            "region_ids": group.region_ids,
+        })
+    });
+    response(json!({ "groups": Value::from_iter(groups) }))
 }
 
 async fn status(State(state): Shared) -> Response {
