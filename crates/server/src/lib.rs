@@ -51,7 +51,7 @@ pub use connections::{Connections, Connector, root_cause};
 pub use disk::DiskSpace;
 pub use file_watch::FileWatch;
 pub use host::NodeHost;
-pub use metrics::{CallSample, CallTotals, ServerMetrics, latency_ms, render_txn, render_usage};
+pub use metrics::{CallTotals, ServerMetrics, latency_ms, render_txn, render_usage};
 pub use network::Network;
 pub use pd::{PdService, TIKV_VERSION};
 pub use port::{Backend, Port};
@@ -63,7 +63,7 @@ pub use scrub::Scrubber;
 pub use security::{Caller, Callers, CertificateMonitor, open as open_security, token};
 pub use services::tools::ToolService;
 pub use tikv::txn_service;
-pub use transport::{RegionSnapshots, SnapshotStreams, SnapshotTransfer};
+pub use transport::{RegionSnapshots, SnapshotStreams};
 pub use wall_clock::wall_clock_ms;
 
 /// What the tests of a whole node need to speak its protocols.

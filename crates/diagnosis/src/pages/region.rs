@@ -1,5 +1,7 @@
 //! `GET /debug/regions/ID`.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use super::Unknown;
@@ -130,20 +132,46 @@ pub struct SampledCall {
     pub us: u64,
 }
 
-/// The microseconds that a sampled write spent in each stage.
-#[derive(Clone, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub struct SampledWrite {
-    /// Until its shard took it.
-    pub inbox: u64,
-    /// Until it was proposed.
-    pub propose: u64,
-    /// Until it was committed.
-    pub commit: u64,
-    /// Until its batch began to be applied.
-    pub apply_queue: u64,
-    /// Until that batch was written.
-    pub apply_write: u64,
-    /// Until the response.
-    pub reply: u64,
+/// The microseconds that a sampled write spent in each stage, by the stage's name.
+pub type SampledWrite = BTreeMap<String, u64>;
+
+/// The latency of one kind of sampled call.
+#[derive(Serialize)]
+pub struct CallSummary<'a> {
+    /// The name of the call.
+    pub call: &'a str,
+    /// Number of samples.
+    pub sampled: usize,
+    /// Their median latency.
+    pub median_ms: f64,
+    /// Their highest latency.
+    pub max_ms: f64,
+}
+
+/// Summarises each kind of sampled call, in the order of their names.
+#[must_use]
+pub fn summarize_calls(samples: &[SampledCall]) -> Vec<CallSummary<'_>> {
+    let mut by_call = BTreeMap::<&str, Vec<u64>>::new();
+    for sample in samples {
+        by_call.entry(&sample.call).or_default().push(sample.us);
+    }
+    let summaries = by_call.into_iter().map(|(call, took)| {
+        let sampled = took.len();
+        let (median_ms, max_ms) = median_and_max_ms(took);
+        CallSummary {
+            call,
+            sampled,
+            median_ms,
+            max_ms,
+        }
+    });
+    summaries.collect()
+}
+
+/// Returns the median and the maximum of some microseconds, in milliseconds. Without any, both are 0.
+pub fn median_and_max_ms(micros: impl IntoIterator<Item = u64>) -> (f64, f64) {
+    let mut all = Vec::from_iter(micros);
+    all.sort_unstable();
+    let ms = |us: Option<&u64>| us.map_or(0.0, |us| *us as f64 / 1000.0);
+    (ms(all.get(all.len() / 2)), ms(all.last()))
 }

@@ -10,16 +10,16 @@ use strata_proto::stratapb::StatusResponse;
 use strata_raftstore::{HeldFor, RegionState, WriteSample};
 
 use strata_diagnosis::pages::region::{
-    Epoch, HeldLog, PeerName, Range, RegionPage, SampledCall, SampledWrite, Transfer,
+    Epoch, HeldLog, PeerName, Range, RegionPage, SampledCall, SampledWrite,
 };
-use strata_server::{CallSample, RegionSnapshots, SnapshotTransfer};
+use strata_server::RegionSnapshots;
 
 /// Builds the response to `/debug/regions/ID`.
 pub(super) fn region_state(
     state: &RegionState,
     snapshots: &RegionSnapshots,
     writes: &[WriteSample],
-    calls: &[CallSample],
+    call_samples: Vec<SampledCall>,
 ) -> Value {
     let region = &state.region;
     let page = RegionPage {
@@ -46,40 +46,15 @@ pub(super) fn region_state(
         snapshots_sent: snapshots.sent,
         snapshots_received: snapshots.received,
         snapshot_chunks_sent: snapshots.chunks_sent,
-        call_samples: calls.iter().map(call_sample).collect(),
+        call_samples,
         write_samples: writes.iter().map(write_sample).collect(),
-        snapshots_under_way: snapshots.in_flight.iter().map(in_flight).collect(),
+        snapshots_under_way: snapshots.in_flight.values().cloned().collect(),
     };
     json!(page)
 }
 
-fn call_sample(sample: &CallSample) -> SampledCall {
-    SampledCall {
-        call: sample.call.to_owned(),
-        us: sample.took.as_micros() as u64,
-    }
-}
-
 fn write_sample(sample: &WriteSample) -> SampledWrite {
-    let [inbox, propose, commit, apply_queue, apply_write, reply] = sample.stages.map(|(_, us)| us);
-    SampledWrite {
-        inbox,
-        propose,
-        commit,
-        apply_queue,
-        apply_write,
-        reply,
-    }
-}
-
-fn in_flight(transfer: &SnapshotTransfer) -> Transfer {
-    Transfer {
-        direction: if transfer.outgoing { "to" } else { "from" }.to_owned(),
-        store_id: transfer.store_id,
-        held_bytes: transfer.held_bytes,
-        total_bytes: transfer.total_bytes,
-        unknown: Unknown::new(),
-    }
+    sample.stages.map(|(name, us)| (name.to_owned(), us)).into()
 }
 
 fn held_for(held: &HeldFor) -> HeldLog {
@@ -205,6 +180,7 @@ pub(super) fn members(found: &GetMembersResponse) -> Value {
 mod tests {
     use super::*;
     use bytes::Bytes;
+    use strata_diagnosis::pages::region::Transfer;
     use strata_raftstore::LogHold;
 
     #[test]
@@ -241,16 +217,18 @@ mod tests {
                 }],
             },
         };
+        let transfer = Transfer {
+            direction: "to".to_owned(),
+            store_id: 3,
+            held_bytes: 16,
+            total_bytes: 17,
+            ..Transfer::default()
+        };
         let snapshots = RegionSnapshots {
             sent: 13,
             received: 14,
             chunks_sent: 15,
-            in_flight: vec![SnapshotTransfer {
-                outgoing: true,
-                store_id: 3,
-                held_bytes: 16,
-                total_bytes: 17,
-            }],
+            in_flight: [(1, transfer)].into(),
         };
         let value = region_state(
             &state,
@@ -265,9 +243,9 @@ mod tests {
                     ("reply", 6),
                 ],
             }],
-            &[CallSample {
-                call: "raw_get",
-                took: std::time::Duration::from_millis(2),
+            vec![SampledCall {
+                call: "raw_get".to_owned(),
+                us: 2000,
             }],
         );
         let call = json!({ "call": "raw_get", "us": 2000 });
@@ -306,7 +284,7 @@ mod tests {
             leader: None,
             ..state
         };
-        let leaderless = region_state(&leaderless, &RegionSnapshots::default(), &[], &[]);
+        let leaderless = region_state(&leaderless, &RegionSnapshots::default(), &[], Vec::new());
         assert!(leaderless["leader"].is_null());
     }
 }

@@ -222,7 +222,7 @@ async fn region_state(State(state): Shared, Path(id): Path<String>) -> Response 
             &region,
             &state.network.snapshots.of_region(region_id),
             &state.store.metrics().write_stages.samples_of(region_id),
-            &state.metrics.samples_of(region_id),
+            state.metrics.samples_of(region_id),
         )),
         None => refuse(
             StatusCode::NOT_FOUND,

@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use prometheus::TextEncoder;
 use prometheus::proto::MetricFamily;
+use strata_diagnosis::pages::region::SampledCall;
 use strata_proto::stratapb::{BackupLag, RoundTrip};
 use strata_raftstore::StoreMetrics;
 
@@ -28,15 +29,6 @@ pub(crate) use slow_log::SlowRate;
 pub use table::ServerMetrics;
 pub use txn::render_txn;
 pub use usage::render_usage;
-
-/// One sampled call.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct CallSample {
-    /// The name of the call.
-    pub call: &'static str,
-    /// Time until the response was ready.
-    pub took: Duration,
-}
 
 impl ServerMetrics {
     /// Replaces the lags of all continuous backups.
@@ -72,13 +64,17 @@ impl ServerMetrics {
         took: Duration,
     ) {
         self.calls.record(call, outcome, took);
-        let sample = || (region_id, CallSample { call, took });
+        let sample = || (region_id, (call, took));
         self.samples.note(1, took, sample);
     }
 
     /// Returns the sampled calls for a region, oldest first.
-    pub fn samples_of(&self, region_id: u64) -> Vec<CallSample> {
-        self.samples.of_region(region_id)
+    pub fn samples_of(&self, region_id: u64) -> Vec<SampledCall> {
+        let samples = self.samples.of_region(region_id).into_iter();
+        Vec::from_iter(samples.map(|(call, took)| SampledCall {
+            call: call.to_owned(),
+            us: took.as_micros() as u64,
+        }))
     }
 
     /// Returns the totals of all calls since startup.

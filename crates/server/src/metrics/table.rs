@@ -4,6 +4,7 @@
 //! labels. The row's doc comment is the help text that operators see in `GET /metrics`.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use prometheus::core::Collector;
 use prometheus::process_collector::ProcessCollector;
@@ -13,7 +14,7 @@ use prometheus::{
 use strata_raftstore::Samples;
 
 use super::gauge_set::GaugeSet;
-use super::{CallMetrics, CallSample, SlowLog};
+use super::{CallMetrics, SlowLog};
 
 /// Adds a newly created metric to `registry`, and returns it.
 ///
@@ -47,7 +48,7 @@ macro_rules! server_metrics {
             $($(#[doc = $help])+ pub $field: $kind,)*
             pub(super) registry: Registry,
             pub(super) calls: CallMetrics,
-            pub(super) samples: Samples<CallSample>,
+            pub(super) samples: Samples<(&'static str, Duration)>,
             /// The latest slow requests.
             pub slow: SlowLog,
             /// The logger increments this counter, and [`Self::render`] exports it.

@@ -41,7 +41,7 @@ use crate::metrics::ServerMetrics;
 #[cfg(test)]
 pub(crate) use frames::messages_between;
 pub use frames::{EMPTY_FRAME, FrameError, FrameReader, PREFACE, Ping, put_frame, put_messages};
-pub use snapshot::{Attached, RegionSnapshots, SnapshotStreams, SnapshotTransfer};
+pub use snapshot::{Attached, RegionSnapshots, SnapshotStreams};
 pub(crate) use snapshot::{AttachedStore, SnapshotLink, SnapshotReplyStream, SnapshotServer};
 
 use handshake::Refusals;

@@ -74,6 +74,6 @@ fn hidden() -> Html {
     html! { p.quiet { "This names keys, so only administrators see it." } }
 }
 
-fn ms(micros: u64) -> String {
-    format!("{} ms", short(micros as f32 / 1000.0))
+fn ms(millis: f64) -> String {
+    format!("{} ms", short(millis as f32))
 }

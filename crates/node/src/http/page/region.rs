@@ -1,6 +1,5 @@
 //! The region page.
 
-use std::collections::BTreeMap;
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,6 +10,7 @@ use axum::response::Response;
 use maud::{Html, html};
 use strata_control::calls::GetRegionById;
 use strata_diagnosis::findings::size;
+use strata_diagnosis::pages::region::{SampledCall, median_and_max_ms, summarize_calls};
 use strata_proto::KNOWN_LEADER_ONLY;
 use strata_proto::metapb::{Peer, Region};
 use strata_proto::pdpb::{GetRegionByIdRequest, GetRegionResponse};
@@ -21,7 +21,6 @@ use tonic::metadata::MetadataValue;
 use super::bounds::describe;
 use super::{Root, Sight, frame, ms, note, response};
 use crate::http::{HttpState, Shared};
-use strata_server::CallSample;
 
 /// Timeout for a region lookup at the scheduler.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -148,43 +147,35 @@ fn replica(found: &RegionState) -> Html {
 }
 
 /// Renders the latency of the sampled calls, grouped by method.
-fn calls(samples: &[CallSample]) -> Html {
-    let mut by_call: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
-    for sample in samples {
-        let took = sample.took.as_micros() as u64;
-        by_call.entry(sample.call).or_default().push(took);
-    }
+fn calls(samples: &[SampledCall]) -> Html {
     html! {
-        @if by_call.is_empty() {
+        @if samples.is_empty() {
             p.quiet { "No recent requests on this node; see the leader's page." }
         } @else {
             p { (samples.len()) " sampled requests (1 in 64, and all slow ones)" }
             dl {
-                @for (call, took) in by_call {
-                    dt { (call.replace('_', " ")) }
-                    dd { (ms(median(&took))) " median, " (ms(took.iter().copied().max().unwrap_or(0))) " maximum" }
+                @for summary in summarize_calls(samples) {
+                    dt { (summary.call.replace('_', " ")) }
+                    dd { (ms(summary.median_ms)) " median, " (ms(summary.max_ms)) " maximum" }
                 }
             }
         }
     }
 }
 
-fn median(all: &[u64]) -> u64 {
-    let mut all = all.to_vec();
-    all.sort_unstable();
-    all.get(all.len() / 2).copied().unwrap_or(0)
-}
-
 fn stages(samples: &[WriteSample]) -> Html {
+    let (median, max) = median_and_max_ms(samples.iter().map(WriteSample::total_us));
+    let of_stage =
+        |place: usize| median_and_max_ms(samples.iter().map(|one| one.stages[place].1)).0;
     html! {
         @match samples.last() {
             None => p.quiet { "No recent writes were sampled on this node; see the leader's page." },
             Some(last) => {
-                p { (samples.len()) " sampled writes (1 in 64, and all slow ones): " (ms(median(&samples.iter().map(WriteSample::total_us).collect::<Vec<_>>()))) " median, " (ms(samples.iter().map(WriteSample::total_us).max().unwrap_or(0))) " maximum." }
+                p { (samples.len()) " sampled writes (1 in 64, and all slow ones): " (ms(median)) " median, " (ms(max)) " maximum." }
                 dl {
                     @for (place, (name, _)) in last.stages.iter().enumerate() {
                         dt { (name.replace('_', " ")) }
-                        dd { (ms(median(&samples.iter().map(|sample| sample.stages[place].1).collect::<Vec<_>>()))) }
+                        dd { (ms(of_stage(place))) }
                     }
                 }
             }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
+use strata_diagnosis::pages::region::Transfer;
 
 /// Maximum number of regions tracked. Beyond this, a region with no transfer in flight is evicted.
 const REGIONS_MAX: usize = 65_536;
@@ -12,21 +13,13 @@ const REGIONS_MAX: usize = 65_536;
 /// Counters of all regions.
 #[derive(Default)]
 pub(crate) struct SnapshotCounts {
-    regions: Mutex<BTreeMap<u64, Region>>,
+    regions: Mutex<BTreeMap<u64, RegionSnapshots>>,
     /// Identifies the next transfer.
     next_number: AtomicU64,
 }
 
-#[derive(Default)]
-struct Region {
-    sent: u64,
-    received: u64,
-    chunks_sent: u64,
-    in_flight: BTreeMap<u64, SnapshotTransfer>,
-}
-
 /// Counters of one region.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Default)]
 pub struct RegionSnapshots {
     /// Snapshots that another store received completely.
     pub sent: u64,
@@ -34,21 +27,8 @@ pub struct RegionSnapshots {
     pub received: u64,
     /// Chunks sent, including those on interrupted streams.
     pub chunks_sent: u64,
-    /// Transfers in flight, in the order in which they started.
-    pub in_flight: Vec<SnapshotTransfer>,
-}
-
-/// A snapshot transfer in flight.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SnapshotTransfer {
-    /// Whether this store is the sender.
-    pub outgoing: bool,
-    /// The store at the other end.
-    pub store_id: u64,
-    /// Bytes of the snapshot that the receiver has so far.
-    pub held_bytes: u64,
-    /// Total size of the snapshot's files.
-    pub total_bytes: u64,
+    /// Transfers in flight, numbered in the order in which they started.
+    pub in_flight: BTreeMap<u64, Transfer>,
 }
 
 impl SnapshotCounts {
@@ -61,11 +41,11 @@ impl SnapshotCounts {
         total_bytes: u64,
     ) -> InFlight {
         let number = self.next_number.fetch_add(1, Ordering::Relaxed);
-        let transfer = SnapshotTransfer {
-            outgoing,
+        let transfer = Transfer {
+            direction: if outgoing { "to" } else { "from" }.to_owned(),
             store_id,
-            held_bytes: 0,
             total_bytes,
+            ..Transfer::default()
         };
         self.change(region_id, |region| {
             region.in_flight.insert(number, transfer);
@@ -80,22 +60,17 @@ impl SnapshotCounts {
 
     /// Returns a region's counters, which are zero if nothing was sent or received.
     pub(crate) fn of_region(&self, region_id: u64) -> RegionSnapshots {
-        let regions = self.regions.lock();
-        let Some(region) = regions.get(&region_id) else {
-            return RegionSnapshots::default();
-        };
-        RegionSnapshots {
-            sent: region.sent,
-            received: region.received,
-            chunks_sent: region.chunks_sent,
-            in_flight: region.in_flight.values().cloned().collect(),
-        }
+        self.regions
+            .lock()
+            .get(&region_id)
+            .cloned()
+            .unwrap_or_default()
     }
 
-    fn change(&self, region_id: u64, change: impl FnOnce(&mut Region)) {
+    fn change(&self, region_id: u64, change: impl FnOnce(&mut RegionSnapshots)) {
         let mut regions = self.regions.lock();
         if regions.len() >= REGIONS_MAX && !regions.contains_key(&region_id) {
-            let idle = |(_, region): &(&u64, &Region)| region.in_flight.is_empty();
+            let idle = |(_, region): &(&u64, &RegionSnapshots)| region.in_flight.is_empty();
             let idle = regions.iter().find(idle).map(|(id, _)| *id);
             idle.map(|id| regions.remove(&id));
         }
@@ -123,7 +98,7 @@ impl InFlight {
 
     /// Counts a chunk as sent.
     pub(crate) fn on_chunk_sent(&self) {
-        let count = |region: &mut Region| region.chunks_sent += 1;
+        let count = |region: &mut RegionSnapshots| region.chunks_sent += 1;
         self.counts.change(self.region_id, count);
     }
 
@@ -154,7 +129,7 @@ mod tests {
     #[test]
     fn counters_are_kept_after_transfers_end() {
         let counts = Arc::new(SnapshotCounts::default());
-        assert_eq!(counts.of_region(7), RegionSnapshots::default());
+        assert_eq!(counts.of_region(7).chunks_sent, 0);
         let out = counts.begin(7, true, 2, 100);
         out.on_chunk_sent();
         out.on_chunk_sent();
@@ -162,16 +137,11 @@ mod tests {
         let into = counts.begin(7, false, 3, 50);
         let found = counts.of_region(7);
         assert_eq!((found.sent, found.received, found.chunks_sent), (0, 0, 2));
+        let transfers = (found.in_flight.values())
+            .map(|it| (&*it.direction, it.store_id, it.held_bytes, it.total_bytes));
         assert_eq!(
-            found.in_flight,
-            [(true, 2, 60, 100), (false, 3, 0, 50)].map(
-                |(outgoing, store_id, held_bytes, total_bytes)| SnapshotTransfer {
-                    outgoing,
-                    store_id,
-                    held_bytes,
-                    total_bytes
-                }
-            )
+            Vec::from_iter(transfers),
+            [("to", 2, 60, 100), ("from", 3, 0, 50)]
         );
         out.on_complete();
         into.on_complete();

@@ -46,8 +46,8 @@ use crate::connections::Connections;
 use crate::metrics::ServerMetrics;
 
 pub(crate) use accept::SnapshotServer;
+pub use counts::RegionSnapshots;
 use counts::{InFlight, SnapshotCounts};
-pub use counts::{RegionSnapshots, SnapshotTransfer};
 
 /// The store operations that snapshot transfers need.
 pub(crate) trait SnapshotStore: Send + Sync + 'static {

@@ -17,6 +17,23 @@ use strata_proto::metapb::Peer;
 /// Timeout for fetching a page. A running node responds much sooner.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The fields of the page that a replica's JSON includes.
+const PAGE_FIELDS: [&str; 13] = [
+    "term",
+    "first_index",
+    "applied_index",
+    "committed_index",
+    "last_index",
+    "snapshots_sent",
+    "snapshots_received",
+    "snapshot_chunks_sent",
+    "snapshots_under_way",
+    "size_bytes",
+    "log_bytes",
+    "log_room_bytes",
+    "log_held_for",
+];
+
 /// A replica and the state that its store reports.
 pub struct Replica {
     peer: Peer,
@@ -81,19 +98,10 @@ impl Replica {
         });
         match &self.state {
             Ok(state) => {
-                json["term"] = json!(state.term);
-                json["first_index"] = json!(state.first_index);
-                json["applied_index"] = json!(state.applied_index);
-                json["committed_index"] = json!(state.committed_index);
-                json["last_index"] = json!(state.last_index);
-                json["snapshots_sent"] = json!(state.snapshots_sent);
-                json["snapshots_received"] = json!(state.snapshots_received);
-                json["snapshot_chunks_sent"] = json!(state.snapshot_chunks_sent);
-                json["snapshots_under_way"] = json!(state.snapshots_under_way);
-                json["size_bytes"] = json!(state.size_bytes);
-                json["log_bytes"] = json!(state.log_bytes);
-                json["log_room_bytes"] = json!(state.log_room_bytes);
-                json["log_held_for"] = json!(state.log_held_for);
+                let page = json!(state);
+                for name in PAGE_FIELDS {
+                    json[name] = page[name].clone();
+                }
             }
             Err(reason) => json["error"] = json!(reason.text),
         }
@@ -191,6 +199,8 @@ mod tests {
             };
             replica.to_json()
         };
+        let page = json!(RegionPage::default());
+        assert!(PAGE_FIELDS.iter().all(|name| page.get(name).is_some()));
         let older = printed(json!({ "term": 6 }));
         for name in ["size_bytes", "log_bytes", "log_room_bytes", "log_held_for"] {
             assert_eq!(older.get(name), Some(&Value::Null), "{name}");

@@ -3,15 +3,14 @@
 
 pub mod locks;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use serde::Serialize;
 use serde_json::{Value, json};
 use strata_client::{RawClient, RegionInfo, Security};
 use strata_diagnosis::findings::{Kind, Remedy};
-use strata_diagnosis::pages::region::{SampledCall, SampledWrite};
+use strata_diagnosis::pages::region::{SampledWrite, median_and_max_ms, summarize_calls};
 use strata_diagnosis::pages::why::FindingEntry;
 use strata_diagnosis::survey::{Diagnosis, Obstacle};
 use strata_proto::stratapb::SchedulingResponse;
@@ -206,7 +205,7 @@ async fn of_key(global: &Global, key: &[u8], args: &WhyArgs) -> Outcome {
         .context(format!("node {} at {address}", leader.store_id))?;
     let samples = state.write_samples;
     let stages = stages(&samples);
-    let calls = calls(&state.call_samples);
+    let calls = summarize_calls(&state.call_samples);
     let json = json!({
         "region_id": region.region.id,
         "leader_store_id": leader.store_id,
@@ -257,36 +256,6 @@ async fn of_key(global: &Global, key: &[u8], args: &WhyArgs) -> Outcome {
     })
 }
 
-#[derive(Serialize)]
-struct CallSummary {
-    call: String,
-    sampled: usize,
-    median_ms: f64,
-    max_ms: f64,
-}
-
-/// Returns the count, median latency and maximum latency of each kind of sampled call.
-fn calls(samples: &[SampledCall]) -> Vec<CallSummary> {
-    let mut by_call = BTreeMap::<&str, Vec<u64>>::new();
-    for sample in samples {
-        by_call
-            .entry(sample.call.as_str())
-            .or_default()
-            .push(sample.us);
-    }
-    let ms = |us: u64| us as f64 / 1000.0;
-    let shown = by_call.into_iter().map(|(call, mut took)| {
-        took.sort_unstable();
-        CallSummary {
-            call: call.to_owned(),
-            sampled: took.len(),
-            median_ms: ms(took[took.len() / 2]),
-            max_ms: ms(took[took.len() - 1]),
-        }
-    });
-    shown.collect()
-}
-
 fn stores(region: &RegionInfo) -> Vec<u64> {
     let peers = region.region.peers.iter();
     peers.map(|peer| peer.store_id).collect()
@@ -294,25 +263,25 @@ fn stores(region: &RegionInfo) -> Vec<u64> {
 
 /// Returns the median time of each write stage in milliseconds, in stage order.
 fn stages(samples: &[SampledWrite]) -> Vec<(String, Value)> {
-    let median = |stage: fn(&SampledWrite) -> u64| {
-        let mut all = Vec::from_iter(samples.iter().map(stage));
-        all.sort_unstable();
-        all.get(all.len() / 2).map_or(0.0, |us| *us as f64 / 1000.0)
-    };
-    let medians = [
-        ("inbox", median(|write| write.inbox)),
-        ("propose", median(|write| write.propose)),
-        ("commit", median(|write| write.commit)),
-        ("apply_queue", median(|write| write.apply_queue)),
-        ("apply_write", median(|write| write.apply_write)),
-        ("reply", median(|write| write.reply)),
+    let names = [
+        "inbox",
+        "propose",
+        "commit",
+        "apply_queue",
+        "apply_write",
+        "reply",
     ];
-    Vec::from(medians.map(|(name, ms)| (name.to_owned(), json!(ms))))
+    Vec::from(names.map(|name| {
+        let micros = samples.iter().filter_map(|write| write.get(name).copied());
+        let (median, _) = median_and_max_ms(micros);
+        (name.to_owned(), json!(median))
+    }))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use strata_diagnosis::pages::region::SampledCall;
 
     #[test]
     fn call_samples_are_summarized_by_median_and_maximum_latency() {
@@ -330,16 +299,12 @@ mod tests {
             { "call": "a", "sampled": 1, "median_ms": 0.5, "max_ms": 0.5 },
             { "call": "b", "sampled": 3, "median_ms": 2.0, "max_ms": 9.0 },
         ]);
-        assert_eq!(json!(calls(&samples)), expected);
+        assert_eq!(json!(summarize_calls(&samples)), expected);
     }
 
     #[test]
     fn write_samples_are_summarized_by_median_latency_per_stage() {
-        let sample = |us: u64| SampledWrite {
-            commit: us,
-            inbox: 10,
-            ..SampledWrite::default()
-        };
+        let sample = |us: u64| SampledWrite::from([("commit".into(), us), ("inbox".into(), 10)]);
         let found = stages(&[sample(9000), sample(1000), sample(2000)]);
         assert_eq!(found[0], ("inbox".to_owned(), json!(0.01)));
         assert_eq!(found[2], ("commit".to_owned(), json!(2.0)));

@@ -79,7 +79,7 @@ async fn transfer_resumes_from_synced_data_after_a_receiver_restart() {
     // progress on the receiver, because the frozen proxy passes no more responses to the sender.
     eventually("more than 16 MiB arrived", || {
         let held = first.link.of_region(7).in_flight;
-        held.iter().any(|transfer| transfer.held_bytes > 33 << 19)
+        held.values().any(|transfer| transfer.held_bytes > 33 << 19)
     })
     .await;
     // Simulate a power failure: unsynced data is lost, and nothing is closed cleanly.
@@ -155,7 +155,7 @@ async fn store_stops_sending_when_it_loses_leadership() {
     pair.send(&snapshot);
     eventually("a chunk was transferred", || {
         let in_flight = pair.follower.link.of_region(7).in_flight;
-        in_flight.iter().any(|transfer| transfer.held_bytes > 0)
+        in_flight.values().any(|transfer| transfer.held_bytes > 0)
     })
     .await;
     pair.leader.store.leads.store(false, Ordering::Relaxed);
