@@ -1,6 +1,5 @@
 //! The clients of a load, which send requests back to back or on a schedule.
 
-use super::key_set::KeySet;
 use super::kind::Kind;
 use super::plan::Plan;
 use super::schedule::Schedule;
@@ -13,7 +12,7 @@ use rand_chacha::ChaCha8Rng;
 use std::collections::BTreeSet;
 use std::io::{IsTerminal, Write};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 /// Upper bound of the latency histograms, which keep three significant digits.
@@ -42,12 +41,12 @@ pub struct Results {
     pub wrong: u64,
     /// Regions that were accessed, as indexes into `Plan::regions`.
     pub touched: BTreeSet<usize>,
-    /// Keys with an acknowledged write, shared by all clients.
-    pub keys: Arc<KeySet>,
+    /// Whether a write of each key was acknowledged. All clients share it.
+    keys: Arc<[AtomicBool]>,
 }
 
 impl Results {
-    fn new(keys: Arc<KeySet>) -> Result<Self, Failure> {
+    fn new(keys: Arc<[AtomicBool]>) -> Result<Self, Failure> {
         Ok(Self {
             elapsed: Duration::ZERO,
             longest_gap: Duration::ZERO,
@@ -61,6 +60,12 @@ impl Results {
             touched: BTreeSet::new(),
             keys,
         })
+    }
+
+    /// Returns the indexes of the keys with an acknowledged write, in ascending order.
+    pub fn acknowledged_keys(&self) -> Vec<u64> {
+        let indexes = 0..self.keys.len() as u64;
+        Vec::from_iter(indexes.filter(|index| self.keys[*index as usize].load(Ordering::Relaxed)))
     }
 
     fn add(&mut self, other: Results) {
@@ -112,7 +117,7 @@ pub async fn run(
         Duration::from_secs(args.seconds),
         args.rate,
     ));
-    let keys = Arc::new(KeySet::new(plan.keys()));
+    let keys: Arc<[_]> = (0..plan.keys()).map(|_| AtomicBool::new(false)).collect();
     let mut tasks = tokio::task::JoinSet::new();
     for number in 0..args.clients {
         let worker = Worker {
@@ -187,7 +192,7 @@ impl<T: Target> Worker<T> {
         self.results.touched.insert(self.plan.region_index(first));
         if self.kind.is_write() {
             for index in &self.chosen {
-                self.results.keys.insert(*index);
+                self.results.keys[*index as usize].store(true, Ordering::Relaxed);
                 self.results.written_bytes += self.plan.pair_bytes(*index);
             }
         }

@@ -11,7 +11,6 @@
 //! Every response is verified: a get compares the whole value, and after a run of puts, a sample of
 //! the acknowledged keys is read back.
 
-mod key_set;
 mod kind;
 mod load;
 mod plan;
@@ -189,7 +188,7 @@ async fn verify_sample(
     plan: &Plan,
     results: &Results,
 ) -> Result<u64, Failure> {
-    let acknowledged = results.keys.to_vec();
+    let acknowledged = results.acknowledged_keys();
     let step = (acknowledged.len() as u64 / SAMPLE).max(1) as usize;
     let mut wrong = 0;
     for index in acknowledged.iter().step_by(step) {
