@@ -112,7 +112,7 @@ impl Diagnosis {
 
     /// Returns the verdict on a store.
     pub fn verdict(&self, store_id: u64) -> Option<VerdictReport> {
-        Some(self.page.verdicts.get(&store_id)?.report.clone())
+        self.page.verdicts.get(&store_id).cloned()
     }
 
     /// Returns the addresses of the cluster's stores, by ID.
@@ -266,7 +266,7 @@ impl Diagnosis {
                     *command = format!("{words}{used}");
                 }
             }
-            finding.remedy = Some(remedy);
+            finding.remedy = remedy;
         }
     }
 

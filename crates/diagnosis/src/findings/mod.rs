@@ -31,6 +31,7 @@ use strata_proto::stratapb::{CutLink, NodeSummary, ReplicaGroup, StoreVerdict, V
 use crate::evidence::Standing;
 use crate::flags::Flags;
 use crate::key_names::KeyNames;
+use crate::pages::Unknown;
 use advice::Advisor;
 
 pub use backups::describe_backups;
@@ -72,20 +73,18 @@ pub struct VerdictReport {
     pub reason: String,
     /// How long the problem has been known.
     pub age_ms: u64,
+    /// The fields of newer versions.
+    #[serde(flatten)]
+    pub unknown: Unknown,
 }
 
 impl From<StoreVerdict> for VerdictReport {
-    fn from(
-        StoreVerdict {
-            condition,
-            reason,
-            age_ms,
-        }: StoreVerdict,
-    ) -> Self {
+    fn from(verdict: StoreVerdict) -> Self {
         VerdictReport {
-            condition,
-            reason,
-            age_ms,
+            condition: verdict.condition,
+            reason: verdict.reason,
+            age_ms: verdict.age_ms,
+            unknown: Unknown::new(),
         }
     }
 }
@@ -124,10 +123,13 @@ impl NodeView {
 }
 
 /// A problem that affects users now or may affect them soon, together with advice on fixing it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Finding {
+///
+/// In a page, which a newer release may have written, `K` also admits kinds that this one does not know.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Finding<K = Kind> {
     /// The kind of problem.
-    pub kind: Kind,
+    pub kind: K,
     /// The affected node, or `None` if the finding concerns the whole cluster.
     pub store_id: Option<u64>,
     /// The symptom that users may notice.
@@ -140,11 +142,32 @@ pub struct Finding {
     pub remedy: Remedy,
     /// The kind of the finding that explains this one, and whose remedy it shares.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub caused_by: Option<Kind>,
+    pub caused_by: Option<K>,
     /// A sample of the affected regions.
     pub regions: Vec<u64>,
     /// When the problem began, in milliseconds since 1970, if known.
     pub since_ms: Option<u64>,
+    /// The fields of newer versions.
+    #[serde(flatten)]
+    pub unknown: Unknown,
+}
+
+impl<K> Finding<K> {
+    /// Returns the same finding with another type of kind.
+    pub(crate) fn with_kinds<L>(self, kind: L, caused_by: Option<L>) -> Finding<L> {
+        Finding {
+            kind,
+            store_id: self.store_id,
+            notice: self.notice,
+            cause: self.cause,
+            help: self.help,
+            remedy: self.remedy,
+            caused_by,
+            regions: self.regions,
+            since_ms: self.since_ms,
+            unknown: self.unknown,
+        }
+    }
 }
 
 impl Finding {
@@ -303,6 +326,7 @@ pub(crate) fn finding(kind: Kind, store_id: Option<u64>, cause: String) -> Findi
         caused_by: None,
         regions: Vec::new(),
         since_ms: None,
+        unknown: Unknown::new(),
     }
 }
 

@@ -10,6 +10,7 @@ use crate::findings::Kind;
 fn finding(kind: &str) -> Value {
     json!({
         "kind": kind, "store_id": null, "notice": "n", "cause": "c", "help": "h",
+        "remedy": { "kind": "wait", "store_id": null, "commands": [] },
         "regions": [4], "since_ms": 5,
     })
 }
@@ -31,7 +32,7 @@ fn diagnosis_of_a_newer_version_keeps_unknown_kinds_and_fields() {
     let kinds = Vec::from_iter(page.findings.iter().map(FindingEntry::known_kind));
     assert_eq!(kinds, [None, Some(Kind::DiskSlow)]);
     assert!(!page.healthy);
-    assert_eq!(page.verdicts[&10].report.age_ms, 6);
+    assert_eq!(page.verdicts[&10].age_ms, 6);
 }
 
 #[test]

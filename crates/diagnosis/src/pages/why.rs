@@ -4,10 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use strata_proto::stratapb::StoreVerdict;
-
 use super::Unknown;
-use crate::findings::{Finding, Kind, Remedy, VerdictReport};
+use crate::findings::{Finding, Kind, VerdictReport};
 
 /// A node's diagnosis of its cluster.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -27,7 +25,7 @@ pub struct WhyPage {
     /// The findings. The first is the one to act on first.
     pub findings: Vec<FindingEntry>,
     /// The verdicts by store ID.
-    pub verdicts: BTreeMap<u64, VerdictEntry>,
+    pub verdicts: BTreeMap<u64, VerdictReport>,
     /// The fields of newer versions.
     #[serde(flatten)]
     pub unknown: Unknown,
@@ -40,26 +38,6 @@ impl WhyPage {
     pub fn refusal(&self) -> Option<&str> {
         let is_refusal = |one: &&FindingEntry| one.known_kind() == Some(Kind::NodeRefused);
         Some(&self.findings.iter().find(is_refusal)?.cause)
-    }
-}
-
-/// A store's health verdict in a page, which a newer release may have written.
-#[derive(Clone, Serialize, Deserialize)]
-pub struct VerdictEntry {
-    /// The fields that this version knows.
-    #[serde(flatten)]
-    pub report: VerdictReport,
-    /// The fields of newer versions.
-    #[serde(flatten)]
-    pub unknown: Unknown,
-}
-
-impl From<StoreVerdict> for VerdictEntry {
-    fn from(verdict: StoreVerdict) -> Self {
-        VerdictEntry {
-            report: verdict.into(),
-            unknown: Unknown::new(),
-        }
     }
 }
 
@@ -89,33 +67,7 @@ impl Default for AnyKind {
 }
 
 /// A [`Finding`] in a page, which a newer release may have written.
-#[derive(Clone, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub struct FindingEntry {
-    /// See [`Finding::kind`].
-    pub kind: AnyKind,
-    /// See [`Finding::store_id`].
-    pub store_id: Option<u64>,
-    /// See [`Finding::notice`].
-    pub notice: String,
-    /// See [`Finding::cause`].
-    pub cause: String,
-    /// See [`Finding::help`].
-    pub help: String,
-    /// See [`Finding::remedy`].
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub remedy: Option<Remedy>,
-    /// See [`Finding::caused_by`].
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub caused_by: Option<AnyKind>,
-    /// See [`Finding::regions`].
-    pub regions: Vec<u64>,
-    /// See [`Finding::since_ms`].
-    pub since_ms: Option<u64>,
-    /// The fields of newer versions.
-    #[serde(flatten)]
-    pub unknown: Unknown,
-}
+pub type FindingEntry = Finding<AnyKind>;
 
 impl FindingEntry {
     /// Returns the kind, if this version knows it.
@@ -127,35 +79,14 @@ impl FindingEntry {
     /// Returns the finding, if this version knows its kind.
     #[must_use]
     pub fn known(&self) -> Option<Finding> {
-        let kind = self.known_kind()?;
-        let usual = || Remedy::new(kind.usual_remedy(), self.store_id);
-        Some(Finding {
-            kind,
-            remedy: self.remedy.clone().unwrap_or_else(usual),
-            caused_by: self.caused_by.as_ref().and_then(AnyKind::known),
-            store_id: self.store_id,
-            notice: self.notice.clone(),
-            cause: self.cause.clone(),
-            help: self.help.clone(),
-            regions: self.regions.clone(),
-            since_ms: self.since_ms,
-        })
+        let caused_by = self.caused_by.as_ref().and_then(AnyKind::known);
+        Some(self.clone().with_kinds(self.known_kind()?, caused_by))
     }
 }
 
 impl From<Finding> for FindingEntry {
     fn from(finding: Finding) -> Self {
-        FindingEntry {
-            kind: AnyKind::Known(finding.kind),
-            store_id: finding.store_id,
-            notice: finding.notice,
-            cause: finding.cause,
-            help: finding.help,
-            remedy: Some(finding.remedy),
-            caused_by: finding.caused_by.map(AnyKind::Known),
-            regions: finding.regions,
-            since_ms: finding.since_ms,
-            unknown: Unknown::new(),
-        }
+        let (kind, caused_by) = (finding.kind, finding.caused_by);
+        finding.with_kinds(AnyKind::Known(kind), caused_by.map(AnyKind::Known))
     }
 }

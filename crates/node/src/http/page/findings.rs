@@ -86,6 +86,7 @@ mod tests {
             caused_by: None,
             regions: regions.to_vec(),
             since_ms: None,
+            unknown: Default::default(),
         }
     }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use strata_client::{RawClient, RegionInfo, Security};
-use strata_diagnosis::findings::{Kind, Remedy};
+use strata_diagnosis::findings::Kind;
 use strata_diagnosis::pages::region::{SampledWrite, median_and_max_ms, summarize_calls};
 use strata_diagnosis::pages::why::FindingEntry;
 use strata_diagnosis::survey::{Diagnosis, Obstacle};
@@ -153,7 +153,7 @@ fn shown(findings: &[FindingEntry]) -> String {
             continue;
         }
         text += &format!("\n\n{cause}\n  impact: {notice}\n  action: {help}");
-        for choice in finding.remedy.iter().flat_map(Remedy::choices) {
+        for choice in finding.remedy.choices() {
             if !choice.commands.is_empty() && printed.insert(&choice.commands) {
                 text += &format!(
                     "\n  {}:\n    {}",
