@@ -28,7 +28,7 @@ use crate::rpc::slots::Slots;
 use crate::scrub::Scrubber;
 use crate::security::Access;
 use crate::services::health::HealthService;
-use crate::services::stores::TransportService;
+use crate::services::stores;
 use crate::services::tools::ToolService;
 use crate::tikv::TikvService;
 use crate::transport::SnapshotServer;
@@ -117,12 +117,9 @@ impl Backend {
             watchers: self.host.watchers.clone(),
             scrubber: self.scrubber.clone(),
         };
-        let transport = TransportService {
-            snapshots: SnapshotServer {
-                transport: network.raft.clone(),
-                snapshots: network.snapshots.clone(),
-            },
-            control: control.clone(),
+        let snapshots = SnapshotServer {
+            transport: network.raft.clone(),
+            snapshots: network.snapshots.clone(),
         };
         let health = HealthService {
             control: control.clone(),
@@ -133,7 +130,7 @@ impl Backend {
         Arc::new(tikv).register(&mut handlers, pools.calls.offload().clone());
         Arc::new(pd.clone()).register(&mut handlers);
         Arc::new(health).register(&mut handlers);
-        Arc::new(transport).register(&mut handlers);
+        stores::register(&mut handlers, control, snapshots);
         Arc::new(tools.clone()).register(&mut handlers);
         Port {
             handlers,

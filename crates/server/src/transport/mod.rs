@@ -42,7 +42,7 @@ use crate::metrics::ServerMetrics;
 pub(crate) use frames::messages_between;
 pub use frames::{EMPTY_FRAME, FrameError, FrameReader, PREFACE, Ping, put_frame, put_messages};
 pub use snapshot::{Attached, RegionSnapshots, SnapshotStreams};
-pub(crate) use snapshot::{AttachedStore, SnapshotLink, SnapshotReplyStream, SnapshotServer};
+pub(crate) use snapshot::{AttachedStore, SnapshotLink, SnapshotServer};
 
 use handshake::Refusals;
 use queue::MessageQueue;
