@@ -114,7 +114,8 @@ impl TxnService {
         clock_ms: u64,
     ) -> Result<(Vec<Piece>, Vec<Piece>, bool)> {
         // A replaced leader can only miss puts that its successor finds, so no round is needed.
-        let snapshot = self.unsynced_snapshot(target, true).await?;
+        let is_tentative = true;
+        let snapshot = self.unsynced_snapshot(target, is_tentative).await?;
         let store = &snapshot.store;
         (self.uptime.lock()).on_leading(&store.region, store.term, self.host.now());
         let bytes_max = KEY_BYTES_MAX.min(self.options.max_entry_bytes / 16);

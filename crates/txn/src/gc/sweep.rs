@@ -198,7 +198,8 @@ impl TxnService {
     /// Finds the next batch of locks. Does not sync with region 1, so searching a region without
     /// locks puts no load on region 1.
     async fn find_locks(&self, target: &Target, start: Bytes) -> Result<Found> {
-        let snapshot = self.unsynced_snapshot(target, false).await?;
+        let is_tentative = false;
+        let snapshot = self.unsynced_snapshot(target, is_tentative).await?;
         // Skip corrupt locks. GC rounds report them, so the sweep does not need to.
         self.compute(&snapshot, ReadClass::Scan, target, move |reader| {
             find(reader, &start, |lock| Ok(lock.ok()))
