@@ -113,7 +113,7 @@ def split_into(cluster: Strata, count: int) -> None:
 
 
 def are_led_without(cluster: Strata, victim: int) -> bool:
-    pages = (http(cluster.port + node - 1, "/debug/regions")
+    pages = (http(cluster.port + node - 1, "/debug/regions?grouped")
              for node in range(1, NODES + 1) if node != victim)
     return all(group["leader"] not in (None, victim)
                for page in pages for group in json.loads(page)["groups"])

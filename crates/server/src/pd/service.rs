@@ -51,7 +51,8 @@ pub struct PdService {
 }
 
 impl PdService {
-    /// Checks a request's header, and runs its call on the leader of region 1 within `time`.
+    /// Checks a request's header, and runs its call on the leader of region 1 within `time`. Pass `None`
+    /// only for a request that has no header, because that skips the check of the cluster ID.
     pub async fn at_leader<Q, C: SystemCall>(
         &self,
         header: Option<RequestHeader>,
