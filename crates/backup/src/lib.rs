@@ -9,6 +9,7 @@
 //! | `erasures` | detects range deletions that change a snapshot |
 //! | `past` | decides which earlier times can be read |
 //! | `blockers` | chooses an earlier time if a lock blocks the present |
+//! | `pace` | reports progress, and limits the rate |
 //! | `create` | backs up a live cluster |
 //! | `restore` | checks the target, splits it, writes the blocks and compares the result; or overwrites the differences |
 //! | [`repository`] | backs up continuously, and extracts the archive of any time |
