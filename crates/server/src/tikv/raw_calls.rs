@@ -33,7 +33,7 @@ pub(crate) trait RawCall: Send + 'static {
     fn into_request_body(self, max_key_bytes: usize) -> Result<Option<RequestBody>, Refusal>;
 
     /// Converts the store's response to the wire response. For a write, this is called only if the
-    /// write has taken effect. The default suits a write whose response is empty.
+    /// write has taken effect, or its session has refused it. The default suits a write whose response is empty.
     ///
     /// # Errors
     /// The store's response belongs to another kind of call.
