@@ -287,6 +287,62 @@ async fn undo_lists_a_deletion_behind_many_additions_and_becomes_an_event() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn undo_finds_single_and_dense_changes_in_each_region() {
+    let (cluster, client) = &node().await;
+    let key = |number: u32| Bytes::from(format!("k{number:05}"));
+    // A store examines 16,384 versions for one page of changes.
+    let rows = (0..20_000).map(|number| (key(number), Bytes::from("0")));
+    client.load(rows).await.unwrap();
+    let raw = cluster.client().await;
+    for number in [1000, 1020] {
+        split_at(
+            &raw,
+            &strata_keys::memcomparable::encode(&key(number)).into(),
+        )
+        .await;
+    }
+    let (good, time) = (snapshot(client).await, now(client).await);
+    // The first and last keys are alone, and the others cross both boundaries and the end of a page.
+    let numbers = [0].into_iter().chain(990..1100).chain(17_200..17_400);
+    let mut changes =
+        Vec::from_iter(numbers.map(|number| (key(number), (number % 2 == 0).then(|| "1".into()))));
+    changes.push((key(20_000), Some("1".into())));
+    client.load_changes(changes).await.unwrap();
+    // This key has changed, but is as it was.
+    ok(cluster, "txn put k05000 1; txn put k05000 0");
+    let done = json(cluster, &["undo", "--yes", "--to", &time], b"");
+    let counts = ["added_keys", "changed_keys", "deleted_keys"].map(|name| done[name].clone());
+    assert_eq!(counts, [155, 156, 1], "{done}");
+    assert!(snapshot(client).await == good);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn range_deletion_during_an_undo_stops_it_before_it_deletes_a_key() {
+    let (cluster, client) = &node().await;
+    ok(cluster, "txn put a 0; txn put tmp/a 0");
+    let time = now(client).await;
+    ok(cluster, "txn put a 1");
+    let options = UndoOptions {
+        run_id: 1,
+        selection: Selection::default(),
+        to: Moment::Time(Time::At(time.parse().unwrap())),
+        allow_erased: false,
+        progress: Arc::new(()),
+    };
+    let raw = cluster.client().await;
+    let undo = strata_backup::undo(&raw, options, async |_| {
+        // Without its history, this key seems not to have existed at that time.
+        ok(cluster, "txn delete-range --prefix tmp/; txn put tmp/a 1");
+        true
+    });
+    let error = undo.await.unwrap_err().to_string();
+    assert!(error.contains("--allow-erased"), "{error}");
+    assert_eq!(ok(cluster, "txn scan"), "a 1 tmp/a 1 z 0");
+    ok(cluster, &format!("undo --yes --to {time} --allow-erased"));
+    assert_eq!(ok(cluster, "txn scan"), "a 0 tmp/a 1 z 0");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn date_keeps_earlier_writes_after_a_clock_jump() {
     let ((cluster, mut clocks), other) = tokio::join!(node_with_clock(0), one_node());
     let (cluster, dir) = (&cluster, tempfile::tempdir().unwrap());

@@ -57,6 +57,7 @@ impl<'a> VersionScan<'a> {
         };
         let client = &self.past.client;
         let (mut attempts, backend) = (Attempts::new(client), client.backend());
+        let mut blocker = None;
         loop {
             let route = attempts.locate(Position::At(position.clone())).await?;
             let mut request = self.request.clone();
@@ -101,6 +102,14 @@ impl<'a> VersionScan<'a> {
                         lock_version: oldest.start_ts,
                         ..LockInfo::default()
                     };
+                    // Each request resolves only some of a large transaction's locks. That is
+                    // progress, which must not use up the time.
+                    if blocker
+                        .replace(lock.clone())
+                        .is_some_and(|last| last != lock)
+                    {
+                        attempts.restart();
+                    }
                     attempts.back_off_from(&lock).await?;
                 }
             }

@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::{Either, select};
 use rand::RngExt;
+use strata_client::internal::changed_ranges;
 use strata_client::txn::TxnResult;
 use strata_client::{Scan, Timestamp, TxnClient};
 
@@ -26,17 +27,10 @@ fn key(number: u8) -> Bytes {
     [UNDOABLE, &[number]].concat().into()
 }
 
-async fn read(client: &TxnClient, at: Timestamp) -> TxnResult<State> {
-    Ok(State::from_iter(
-        client
-            .snapshot(at)
-            .scan(Scan::range(key(0), key(KEYS)))
-            .await?,
-    ))
-}
-
 async fn read_now(client: &TxnClient) -> TxnResult<State> {
-    read(client, client.timestamp().await?).await
+    let snapshot = client.snapshot(client.timestamp().await?);
+    let pairs = snapshot.scan(Scan::range(key(0), key(KEYS))).await?;
+    Ok(State::from_iter(pairs))
 }
 
 /// Puts or deletes every key, so that the outcome of earlier attempts does not matter.
@@ -58,7 +52,13 @@ async fn write(actor: &mut Actor) -> TxnResult<State> {
 
 /// Sets `has_begun` before the first write.
 async fn undo(client: &TxnClient, to: Timestamp, has_begun: &mut bool) -> TxnResult<()> {
-    let (wanted, found) = (read(client, to).await?, read_now(client).await?);
+    let (now, all) = (client.timestamp().await?, Scan::range(key(0), key(KEYS)));
+    let (mut wanted, mut found) = (State::new(), State::new());
+    for (start, end) in changed_ranges(client, &all, to, now).await? {
+        let range = Scan::range(start, end);
+        wanted.extend(client.snapshot(to).scan(range.clone()).await?);
+        found.extend(client.snapshot(now).scan(range).await?);
+    }
     for key in (0..KEYS)
         .map(key)
         .filter(|key| wanted.get(key) != found.get(key))
