@@ -1,5 +1,5 @@
-//! Administrative calls: status, leader transfer, splits, draining stores, watching regions,
-//! inspecting locks, and managing users and keyspaces.
+//! Administrative calls: status, leader transfer, splits, draining stores, inspecting locks, and
+//! managing users and keyspaces.
 
 mod access;
 mod backup;
@@ -82,7 +82,11 @@ impl Admin {
             let request = timed(stratapb::StatusRequest {}, time);
             client_on(connection).status(request).await
         };
-        self.call_unless_denied("status", call).await
+        let timeout = self.scheduler.options().attempt_timeout;
+        self.try_nodes(timeout, "status", &mut false, call, |_, status| {
+            denial(status)
+        })
+        .await?
     }
 
     /// Transfers the leadership of a region to its peer on the given store, and waits until the
@@ -468,22 +472,6 @@ impl Admin {
             .await?
     }
 
-    /// Like [`Self::call_any_node`], but retries after every error except a denial by access control.
-    async fn call_unless_denied<T, F>(
-        &self,
-        awaited: &str,
-        call: impl Fn(Connection, Duration) -> F,
-    ) -> Result<T>
-    where
-        F: Future<Output = tonic::Result<Response<T>>>,
-    {
-        let timeout = self.scheduler.options().attempt_timeout;
-        self.try_nodes(timeout, awaited, &mut false, call, |_, status| {
-            denial(status)
-        })
-        .await?
-    }
-
     /// Tries a call on each node in turn, and backs off after each pass over the nodes.
     ///
     /// The inner result comes from a node: its response, or the error that `final_error` returns for its
@@ -527,20 +515,6 @@ impl Admin {
             }
             budget.pause(Duration::ZERO).await;
         }
-    }
-
-    /// Streams region heartbeats as they reach the scheduler's leader. The stream starts with the
-    /// heartbeats that the leader has already received, and ends when the leader changes or stops.
-    /// Call this method again to continue.
-    ///
-    /// # Errors
-    /// [`Error::Exhausted`] if no node serves the stream in time.
-    pub async fn watch_regions(&self) -> Result<tonic::Streaming<stratapb::WatchRegionsResponse>> {
-        let call = |connection, _| async move {
-            let request = stratapb::WatchRegionsRequest {};
-            client_on(connection).watch_regions(request).await
-        };
-        self.call_unless_denied("stream", call).await
     }
 }
 

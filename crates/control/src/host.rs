@@ -9,7 +9,6 @@ use event_listener::Event;
 use futures::channel::oneshot;
 use futures::future::{BoxFuture, Either, select};
 use strata_proto::metapb::Region;
-use strata_proto::pdpb::RegionHeartbeatRequest;
 use strata_proto::raft_serverpb::RaftMessage;
 use strata_proto::stratapb::{GcState, Pulse, SplitRegionRequest, StoreAccess};
 use strata_raftstore::{
@@ -185,8 +184,6 @@ pub enum StoreInput {
 /// An event that monitoring or a checker may want to see.
 #[derive(Debug)]
 pub enum Observation<'a> {
-    /// The leader of region 1 has received these reports.
-    RegionsReported(Vec<RegionHeartbeatRequest>),
     /// An operator has finished or was cancelled.
     OperatorEnded(&'a EndedOperator),
     /// The leader of region 1 has changed the access policy.

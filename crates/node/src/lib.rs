@@ -301,7 +301,7 @@ impl Node {
         let store =
             start_store(cluster.store_id, settings, engines, snapshots, dependencies).await?;
         let disk = DiskSpace::new(&options.data_dir);
-        let host = Arc::new(NodeHost::new(&network, store.handle(), kv, disk, &config));
+        let host = Arc::new(NodeHost::new(&network, store.handle(), kv, disk));
         host.disk.refresh();
         let control = Control::new(
             host.clone(),

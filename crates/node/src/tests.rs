@@ -13,8 +13,8 @@ use strata_proto::stratapb::clerk_client::ClerkClient;
 use strata_proto::stratapb::strata_client::StrataClient;
 use strata_proto::stratapb::{
     AppendCommand, DataCommand, ExecuteRequest, Executed, OpenSessionRequest, SequenceMismatch,
-    SessionAnswer, SessionExpired, SessionOperation, StatusRequest, WatchRegionsRequest,
-    data_command::Body, execute_response, session_answer,
+    SessionAnswer, SessionExpired, SessionOperation, StatusRequest, data_command::Body,
+    execute_response, session_answer,
 };
 use strata_proto::tikvpb::tikv_client::TikvClient;
 use strata_raftstore::KNOWN_LEVEL;

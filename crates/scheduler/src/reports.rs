@@ -10,7 +10,6 @@
 //! * The report of region 1 is visible only to scheduling, not to clients.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound;
 use std::time::Duration;
 
 use strata_proto::metapb::{Peer, PeerRole, Store};
@@ -335,16 +334,8 @@ impl Reports {
 
     /// Iterates over the reports of all user regions, in ID order.
     pub fn regions(&self) -> impl Iterator<Item = &RegionHeartbeatRequest> {
-        self.regions_after(SYSTEM_REGION_ID)
-    }
-
-    /// Like [`Reports::regions`], but only for the IDs above `region_id`.
-    pub fn regions_after(&self, region_id: u64) -> impl Iterator<Item = &RegionHeartbeatRequest> {
-        let later = (
-            Bound::Excluded(region_id.max(SYSTEM_REGION_ID)),
-            Bound::Unbounded,
-        );
-        self.regions.range(later).map(|(_, (report, _))| report)
+        let user_regions = self.regions.range(SYSTEM_REGION_ID + 1..);
+        user_regions.map(|(_, (report, _))| report)
     }
 
     /// Returns the last report that a store sent about itself.

@@ -114,7 +114,6 @@ impl Backend {
         let tools = ToolService {
             control: control.clone(),
             tikv: tikv.clone(),
-            watchers: self.host.watchers.clone(),
             scrubber: self.scrubber.clone(),
         };
         let snapshots = SnapshotServer {

@@ -109,7 +109,6 @@ rpcs! {
         Load(LoadRequest) -> LoadResponse: Admin, Values, Store;
     }
     tools "stratapb.Strata" with stratapb {
-        WatchRegions(WatchRegionsRequest) -> [WatchRegionsResponse]: Admin, Small, Forward;
         TransferLeader(TransferLeaderRequest) -> TransferLeaderResponse: Admin, Small, Store;
         SplitRegion(SplitRegionRequest) -> SplitRegionResponse: Admin, Small, Store;
         MergeRegion(MergeRegionRequest) -> MergeRegionResponse: Admin, Small, Election => MergeRegion;

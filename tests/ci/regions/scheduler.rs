@@ -1,11 +1,10 @@
-//! The scheduler's API as a client sees it: regions and leaders, ids, heartbeats, leader transfers
+//! The scheduler's API as a client sees it: regions and leaders, ids, leader transfers
 //! and timestamps.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use strata_client::{RawClient, Timestamps};
 use strata_proto::pdpb::pd_client::PdClient;
 use strata_proto::pdpb::{GetRegionByIdRequest, GetRegionRequest};
-use strata_proto::stratapb::WatchRegionsResponse;
 use strata_tests::{Cluster, ClusterOptions, DEADLINE, eventually, eventually_sync, http_get};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -124,12 +123,10 @@ async fn eventually_timestamp(timestamps: &mut Timestamps, count: u32) -> strata
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heartbeats_and_debug_pages_report_a_leader_transfer() {
+async fn lookups_and_debug_pages_report_a_leader_transfer() {
     let cluster = Cluster::start_stable().await;
     let client = cluster.client().await;
     let region = cluster.region_of(&client, b"a-key").await.region;
-    let mut heartbeats = client.admin().watch_regions().await.unwrap();
-    let mut terms = BTreeMap::new();
     for peer in &region.peers {
         let store_id = peer.store_id;
         client
@@ -139,12 +136,6 @@ async fn heartbeats_and_debug_pages_report_a_leader_transfer() {
             .unwrap();
         let place = client.scheduler().region_by_id(region.id).await.unwrap();
         assert_eq!(place.leader.map(|leader| leader.store_id), Some(store_id));
-        // The heartbeat stream reports the new leader too.
-        let beat = next_heartbeat(&mut heartbeats, region.id, store_id);
-        let term = tokio::time::timeout(DEADLINE, beat)
-            .await
-            .expect("the new leader sends a heartbeat");
-        terms.insert(term, store_id);
         // The store's own debug page also reports the new leader.
         eventually_sync("the page of the new leader", || {
             let state = cluster.region_state(store_id, region.id);
@@ -157,31 +148,12 @@ async fn heartbeats_and_debug_pages_report_a_leader_transfer() {
         .await;
         client.put(b"a-key", store_id.to_string()).await.unwrap();
     }
-    assert!(!terms.is_empty());
     let nowhere = client.admin().transfer_leader(region.id, 99).await;
     assert!(matches!(
         nowhere,
         Err(strata_client::Error::InvalidArgument(_))
     ));
     cluster.assert_replicas_equal().await;
-}
-
-/// Waits for a heartbeat that names the store as the region's leader, and returns its term.
-async fn next_heartbeat(
-    heartbeats: &mut tonic::Streaming<WatchRegionsResponse>,
-    region_id: u64,
-    store_id: u64,
-) -> u64 {
-    loop {
-        let batch = heartbeats.message().await.expect("the stream stays open");
-        for beat in batch.expect("the stream stays open").regions {
-            if beat.region.is_some_and(|of| of.id == region_id)
-                && beat.leader.is_some_and(|of| of.store_id == store_id)
-            {
-                return beat.term;
-            }
-        }
-    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

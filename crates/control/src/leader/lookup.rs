@@ -16,8 +16,6 @@ use crate::host::{StoreInput, within};
 
 /// How often a waiting lookup asks the region's local peer who the leader is.
 const OWN_PEER_POLL: Duration = Duration::from_millis(20);
-/// Maximum number of region reports that are copied each time the state is locked.
-const REPORTS_IN_PAGE: usize = 1024;
 /// Maximum number of regions that one lookup wakes. A scan of all regions must not wake them all.
 const WAKES_PER_LOOKUP_MAX: usize = 16;
 
@@ -99,26 +97,6 @@ impl Leader {
     fn region_report(&self, region_id: u64) -> Option<RegionHeartbeatRequest> {
         let now = self.context.now();
         self.state.lock().reports().with_down_peers(now, region_id)
-    }
-
-    /// Returns the last report of every region. Releases the lock after each page.
-    pub fn region_reports(&self) -> Vec<RegionHeartbeatRequest> {
-        let mut all: Vec<RegionHeartbeatRequest> = Vec::new();
-        loop {
-            let last = all.last().and_then(|report| report.region.as_ref());
-            let (last_id, count) = (last.map_or(0, |region| region.id), all.len());
-            let state = self.state.lock();
-            all.extend(
-                state
-                    .reports()
-                    .regions_after(last_id)
-                    .take(REPORTS_IN_PAGE)
-                    .cloned(),
-            );
-            if all.len() == count {
-                return all;
-            }
-        }
     }
 
     /// Returns the ID of the region that contains a key.

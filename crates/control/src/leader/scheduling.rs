@@ -48,9 +48,6 @@ impl Leader {
         let access = self.access_newer_than(reports.access_version);
         let outcome = self.state.lock().on_reports(now, reports, members, &known);
         self.reported.notify(usize::MAX);
-        if !outcome.fresh.is_empty() {
-            (self.context.host).observe(Observation::RegionsReported(outcome.fresh));
-        }
         self.start_updates(outcome.updates);
         RegionReportsReply {
             decisions: Some(ClusterDecisions {

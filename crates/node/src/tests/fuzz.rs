@@ -278,7 +278,7 @@ fn services(context: &Context, cluster_id: u64) -> Vec<Service> {
         },
         Service {
             name: "stratapb.Strata",
-            streams: &["WatchRegions"],
+            streams: &["VerifyStore"],
             calls: &[
                 "TransferLeader",
                 "Status",

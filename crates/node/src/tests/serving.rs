@@ -213,13 +213,6 @@ async fn one_node_serves_the_scheduler_calls() {
     let mut tools = StrataClient::new(channel);
     let status = tools.status(StatusRequest {}).await.unwrap().into_inner();
     assert_eq!((status.stores.len(), status.scheduler_store_id), (1, 1));
-    let mut watch = tools
-        .watch_regions(WatchRegionsRequest {})
-        .await
-        .unwrap()
-        .into_inner();
-    let first = watch.message().await.unwrap().unwrap();
-    assert!(!first.regions.is_empty());
     served.stop().await;
 }
 

@@ -61,8 +61,6 @@ pub use store_requests::ChangeRefused;
 /// The result of handling a store's reports.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ReportOutcome {
-    /// The region reports that were neither stale nor malformed.
-    pub fresh: Vec<RegionHeartbeatRequest>,
     /// The updates to replicate.
     pub updates: Vec<Update>,
     /// The cluster-wide decisions, such as the cluster level, which are sent to all stores.
@@ -262,7 +260,6 @@ impl LeaderState {
         let changed = changed.chunks(REGIONS_IN_UPDATE);
         updates.extend(changed.map(|regions| Update::Regions(regions.to_vec())));
         ReportOutcome {
-            fresh,
             updates,
             decisions,
             reply,

@@ -70,7 +70,7 @@ fn lookups_see_a_split_only_after_it_is_replicated() {
     let mut leader_state = with_stores();
     let outcome = receive(&mut leader_state, reports(1, parts()));
     assert_eq!(outcome.updates, [Update::Regions(parts())]);
-    assert_eq!(outcome.fresh.len(), 2);
+    assert_eq!(leader_state.reports().regions().count(), 2);
     assert_eq!(
         receive(&mut leader_state, reports(1, parts())).updates,
         [],

@@ -364,9 +364,6 @@ settings! {
         /// How far ahead of the clock timestamps are reserved. After a failover they jump ahead by up
         /// to this much, which shortens the TTL of locks.
         timestamp_window: Duration = "scheduler.timestamp-window", "1s", "100ms" ..= "1m";
-        /// Maximum number of reports that a region watcher may fall behind before its stream is
-        /// closed.
-        watch_queue_messages: u64 = "scheduler.watch-queue-messages", "1024", "16" ..= "65536";
     }
     /// The data engine and the Raft engine.
     storage StorageConfig {

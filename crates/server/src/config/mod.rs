@@ -188,6 +188,10 @@ impl Config {
             };
             for (key, value) in table {
                 let name = format!("{}.{}", section.get_ref(), key.get_ref());
+                // This setting no longer exists, but copies of 0.8.0's sample file set it.
+                if name == "scheduler.watch-queue-messages" {
+                    continue;
+                }
                 let line = line_at(text, key.span().start);
                 let place = format!("{path} line {line}");
                 let set = value_text(&name, value.get_ref())

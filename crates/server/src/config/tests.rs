@@ -83,6 +83,12 @@ fn sample_file_lists_every_key_with_its_default() {
 }
 
 #[test]
+fn removed_key_of_an_old_sample_file_is_ignored() {
+    let config = read("[scheduler]\nwatch-queue-messages = 1024\n");
+    assert_eq!(config, Ok(Config::default()));
+}
+
+#[test]
 fn environment_overrides_file_and_file_overrides_defaults() {
     let mut config = read("[raft]\ntick-interval = \"20ms\"\nelection-ticks = 9\n").unwrap();
     let environment = [

@@ -19,7 +19,6 @@ use strata_proto::healthpb::health_check_response::ServingStatus;
 use strata_proto::healthpb::health_client::HealthClient;
 use strata_proto::kvrpcpb::{Context, RawScanRequest};
 use strata_proto::metapb::Region;
-use strata_proto::pdpb::RegionHeartbeatRequest;
 use strata_proto::stratapb::strata_client::StrataClient;
 use strata_proto::stratapb::{Pulse, SplitRegionRequest, StoreAccess};
 use strata_proto::tikvpb::tikv_client::TikvClient;
@@ -28,12 +27,11 @@ use strata_raftstore::{
 };
 use strata_storage::Cf;
 use tokio::io::AsyncReadExt;
-use tokio::sync::{Semaphore, broadcast};
+use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout, timeout_at};
 use tonic::transport::Channel;
 
-use crate::config::Config;
 use crate::connections::Connections;
 use crate::disk::DiskSpace;
 use crate::load::Load;
@@ -44,10 +42,6 @@ use crate::rpc::store_call;
 use crate::security::Callers;
 use crate::transport::RaftTransport;
 use crate::wall_clock::{clock_adjustment_us, wall_clock_ms};
-
-/// A broadcast channel that passes region reports from the scheduler's leader to the watchers of
-/// regions.
-pub(crate) type Watchers = broadcast::Sender<Arc<Vec<RegionHeartbeatRequest>>>;
 
 /// The [`Host`] of a real node.
 pub struct NodeHost {
@@ -61,7 +55,6 @@ pub struct NodeHost {
     pub(crate) callers: Arc<Callers>,
     /// The sampled keys of recent requests.
     pub load: Arc<Load>,
-    pub(crate) watchers: Watchers,
     /// Allows only one compaction of deleted values at a time. The compacting thread holds the
     /// single permit.
     pub(crate) compaction: Arc<Semaphore>,
@@ -75,7 +68,6 @@ impl NodeHost {
         store: StoreHandle,
         kv: Box<dyn DataSizes>,
         disk: DiskSpace,
-        config: &Config,
     ) -> Self {
         NodeHost {
             kv,
@@ -86,7 +78,6 @@ impl NodeHost {
             metrics: network.metrics.clone(),
             callers: network.callers.clone(),
             load: Arc::default(),
-            watchers: broadcast::Sender::new(config.scheduler.watch_queue_messages as usize),
             compaction: Arc::new(Semaphore::new(1)),
             logger: network.logger.clone(),
         }
@@ -150,8 +141,6 @@ impl Host for NodeHost {
     fn observe(&self, observation: Observation<'_>) {
         let metrics = &self.metrics;
         match observation {
-            // Sending fails only if there is no watcher.
-            Observation::RegionsReported(reports) => _ = self.watchers.send(Arc::new(reports)),
             Observation::KeySamples(samples) => self.load.add(samples),
             Observation::LogSyncLatency(time) => metrics.log_sync_seconds.set(time.as_secs_f64()),
             Observation::WallClock {

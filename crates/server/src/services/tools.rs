@@ -6,8 +6,7 @@ use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt};
 use strata_access::check_level;
-use strata_control::{CallError, Cluster, Control, Leader, LeaderAt, Origin, calls};
-use strata_proto::pdpb::RegionHeartbeatRequest;
+use strata_control::{CallError, Cluster, Control, Origin, calls};
 use strata_proto::rpc;
 use strata_proto::stratapb::strata_client::StrataClient;
 use strata_proto::stratapb::*;
@@ -15,16 +14,13 @@ use strata_raftstore::{
     Error, MAX_SPLIT_KEYS, Request as StoreRequest, RequestBody, RequestHeader, SYSTEM_REGION_ID,
 };
 use strata_storage::VerifyError;
-use tokio::sync::{broadcast, mpsc};
-use tokio::time::{Instant, timeout, timeout_at};
-use tokio_stream::wrappers::ReceiverStream;
+use tokio::time::{Instant, timeout};
 use tonic::codegen::BoxStream;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
 use crate::add_handlers;
-use crate::host::Watchers;
-use crate::rpc::forwarding::{forwarding, marked, origin, serve, status};
+use crate::rpc::forwarding::{forwarding, origin, serve, status};
 use crate::rpc::handlers::{Handlers, RpcResult};
 use crate::rpc::store_call::call;
 use crate::scrub::Scrubber;
@@ -35,10 +31,6 @@ use crate::security::actions::{
 use crate::tikv::TikvService;
 use crate::tikv::leaders::Leaders;
 
-/// Number of report batches buffered for a slow watcher.
-const BATCHES_IN_STREAM: usize = 4;
-/// Maximum number of reports in one message to a watcher.
-const REPORTS_IN_MESSAGE: usize = 1000;
 /// How long a change of the policy waits for the cluster level, which rises just after a bootstrap.
 const LEVEL_TIME: Duration = Duration::from_secs(3);
 
@@ -47,7 +39,6 @@ const LEVEL_TIME: Duration = Duration::from_secs(3);
 pub struct ToolService {
     pub(crate) control: Arc<Control>,
     pub(crate) tikv: TikvService,
-    pub(crate) watchers: Watchers,
     pub(crate) scrubber: Arc<Scrubber>,
 }
 
@@ -159,32 +150,8 @@ impl ToolService {
             rpc::tools::Status => status,
         );
         add_handlers!(handlers.server_streaming(&self),
-            rpc::tools::WatchRegions => watch_regions,
             rpc::tools::VerifyStore => verify_store,
         );
-    }
-
-    async fn watch_regions(
-        &self,
-        request: Request<WatchRegionsRequest>,
-        time: Duration,
-    ) -> RpcResult<BoxStream<WatchRegionsResponse>> {
-        let origin = origin(request.metadata());
-        let deadline = Instant::now() + time;
-        let found = self.control.find_leader(origin, time).await;
-        let stream: BoxStream<_> = match found.map_err(status)? {
-            LeaderAt::Here(leader) => watch(self.control.clone(), &leader, &self.watchers),
-            LeaderAt::Store(leader) => {
-                let mut client = self.client(leader)?;
-                let opened = timeout_at(
-                    deadline,
-                    client.watch_regions(marked(WatchRegionsRequest {})),
-                );
-                let silent = |_| Status::unavailable("the scheduler's leader does not respond");
-                Box::pin(opened.await.map_err(silent)??.into_inner())
-            }
-        };
-        Ok(Response::new(stream))
     }
 
     async fn transfer_leader(
@@ -406,54 +373,5 @@ impl ToolService {
         self.control.client_cluster_id(time).await.map_err(status)?;
         let left = time.saturating_sub(started.elapsed());
         serve(&self.control, request, calls::Status, left).await
-    }
-}
-
-/// Streams the current region reports, followed by new reports as they arrive. The stream ends when
-/// this store stops leading region 1.
-fn watch(
-    control: Arc<Control>,
-    leader: &Leader,
-    watchers: &Watchers,
-) -> BoxStream<WatchRegionsResponse> {
-    let (messages, stream) = mpsc::channel(BATCHES_IN_STREAM);
-    // Subscribe first, so that no report is missed.
-    let updates = watchers.subscribe();
-    let (known, term) = (leader.region_reports(), leader.term);
-    tokio::spawn(async move {
-        let end = tokio::select! {
-            status = feed(&messages, known, updates) => status,
-            () = control.wait_for_other_term(Some(term)) => Status::unavailable("the scheduler's leader changed"),
-            () = messages.closed() => return,
-        };
-        let _ = messages.send(Err(end)).await;
-    });
-    Box::pin(ReceiverStream::new(stream))
-}
-
-async fn feed(
-    messages: &mpsc::Sender<Result<WatchRegionsResponse, Status>>,
-    known: Vec<RegionHeartbeatRequest>,
-    mut updates: broadcast::Receiver<Arc<Vec<RegionHeartbeatRequest>>>,
-) -> Status {
-    let mut batch = Arc::new(known);
-    loop {
-        for part in batch.chunks(REPORTS_IN_MESSAGE) {
-            let message = WatchRegionsResponse {
-                regions: part.to_vec(),
-            };
-            if messages.send(Ok(message)).await.is_err() {
-                return Status::cancelled("the watcher disconnected");
-            }
-        }
-        batch = match updates.recv().await {
-            Ok(batch) => batch,
-            Err(broadcast::error::RecvError::Closed) => {
-                return Status::unavailable("the scheduler's leader changed");
-            }
-            Err(broadcast::error::RecvError::Lagged(_)) => {
-                return Status::resource_exhausted("the watcher is too slow; watch again");
-            }
-        };
     }
 }

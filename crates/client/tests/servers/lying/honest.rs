@@ -246,7 +246,6 @@ fn strata(address: &str, call: &str) -> Vec<u8> {
             ..Default::default()
         }
         .encode_to_vec(),
-        "WatchRegions" => stratapb::WatchRegionsResponse::default().encode_to_vec(),
         _ => Vec::new(),
     }
 }

@@ -134,15 +134,7 @@ async fn operate(mutator: &mut Mutator, client: &RawClient, clerk: &mut Clerk) -
         14 => Timestamps::new(scheduler).take(3).await.map(drop),
         15 => client.admin().status().await.map(drop),
         16 => client.admin().transfer_leader(2, honest::STORE).await,
-        _ => match client.admin().watch_regions().await {
-            Ok(mut stream) => {
-                // Wait only briefly for a message, because a stream may stay silent indefinitely.
-                let first = tokio::time::timeout(Duration::from_millis(20), stream.message());
-                let _ = first.await;
-                Ok(())
-            }
-            Err(error) => Err(error),
-        },
+        _ => client.admin().scheduling().await.map(drop),
     }
 }
 
