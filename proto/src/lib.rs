@@ -13,6 +13,7 @@
 #[cfg(feature = "grpc")]
 pub mod codec;
 pub mod refusal;
+mod region;
 pub mod rpc;
 pub mod scattered;
 #[cfg(feature = "grpc")]

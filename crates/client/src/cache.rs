@@ -215,7 +215,7 @@ impl Cache {
 
 /// Returns the parts of a region's epoch, in the order in which they are compared.
 fn epoch(region: &metapb::Region) -> (u64, u64) {
-    let epoch = region.region_epoch.unwrap_or_default();
+    let epoch = region.epoch();
     (epoch.version, epoch.conf_ver)
 }
 

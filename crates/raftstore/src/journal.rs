@@ -99,7 +99,7 @@ impl From<&Region> for RegionVersion {
     fn from(region: &Region) -> Self {
         RegionVersion {
             id: region.id,
-            version: region.region_epoch.unwrap_or_default().version,
+            version: region.range_version(),
         }
     }
 }

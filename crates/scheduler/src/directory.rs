@@ -144,9 +144,10 @@ impl RegionDirectory {
     /// that does not know its range yet.
     pub(crate) fn is_dead(&self, region: &Region) -> bool {
         !region.end_key.is_empty()
-            && version(region) > 0
-            && (self.find_before(&region.end_key))
-                .is_some_and(|owner| owner.id != region.id && version(owner) > version(region))
+            && region.range_version() > 0
+            && (self.find_before(&region.end_key)).is_some_and(|owner| {
+                owner.id != region.id && owner.range_version() > region.range_version()
+            })
     }
 
     /// Returns the left neighbour of the region that contains a key.
@@ -195,8 +196,8 @@ impl RegionDirectory {
     pub fn check(&self, region: &Region) -> Result<ReportVerdict, ReportRefused> {
         let epoch = well_formed_epoch(region)?;
         if let Some(known) = self.by_id(region.id) {
-            let known_epoch = known.region_epoch.unwrap_or_default();
-            if epoch.version < known_epoch.version || epoch.conf_ver < known_epoch.conf_ver {
+            let known_epoch = known.epoch();
+            if epoch.is_behind(known_epoch) {
                 return Err(ReportRefused::StaleEpoch {
                     region_id: region.id,
                     reported_conf_ver: epoch.conf_ver,
@@ -219,7 +220,7 @@ impl RegionDirectory {
             if other.id == region.id {
                 continue;
             }
-            if version(other) >= epoch.version {
+            if other.range_version() >= epoch.version {
                 return Err(ReportRefused::Overlaps {
                     region_id: region.id,
                     other_id: other.id,
@@ -261,10 +262,10 @@ impl RegionDirectory {
     /// report.
     fn place(&mut self, region: Region, older: &[u64]) -> Vec<Change> {
         if let Some(known) = self.by_id.get(&region.id) {
-            let old = known.region_epoch.unwrap_or_default();
-            let new = region.region_epoch.unwrap_or_default();
+            let old = known.epoch();
+            let new = region.epoch();
             assert!(
-                new.version >= old.version && new.conf_ver >= old.conf_ver,
+                !new.is_behind(old),
                 "region {}: epoch regression {old:?} -> {new:?}",
                 region.id
             );
@@ -281,7 +282,7 @@ impl RegionDirectory {
         let end = self.find(&region.end_key).map(|_| region.end_key.clone());
         for other in overlapped {
             assert!(
-                other.id == region.id || version(&other) < version(&region),
+                other.id == region.id || other.range_version() < region.range_version(),
                 "{region:?} would replace {other:?}, which is not older"
             );
             self.ranges.remove(&other.start_key);
@@ -371,11 +372,6 @@ fn well_formed_epoch(region: &Region) -> Result<RegionEpoch, ReportRefused> {
         }
         _ => Err(ReportRefused::Malformed(region.id)),
     }
-}
-
-/// Returns the version of a region's epoch, which grows with each split and merge.
-pub(crate) fn version(region: &Region) -> u64 {
-    region.region_epoch.unwrap_or_default().version
 }
 
 #[cfg(test)]

@@ -171,15 +171,13 @@ impl Reports {
         }
         let mut kept = report.clone();
         if let Some((known, _)) = self.regions.get(&region.id) {
-            let epoch = region.region_epoch.unwrap_or_default();
+            let epoch = region.epoch();
             let known_epoch = known
                 .region
                 .as_ref()
                 .and_then(|region| region.region_epoch)
                 .unwrap_or_default();
-            let older_epoch =
-                epoch.version < known_epoch.version || epoch.conf_ver < known_epoch.conf_ver;
-            if report.term < known.term || older_epoch {
+            if report.term < known.term || epoch.is_behind(known_epoch) {
                 return false;
             }
             // A size of 0 means that a new leader has not measured the region yet, so keep the

@@ -74,7 +74,9 @@ pub fn read_live_region(
 /// nothing, because `newer` may have been split off from `older`.
 #[must_use]
 pub fn supersedes(newer: &Region, older: &Region) -> bool {
-    let version = |region: &Region| region.region_epoch.unwrap_or_default().version;
     let reaches_end = !ends_before(&newer.end_key, &older.end_key);
-    newer.id != older.id && version(newer) > version(older) && reaches_end && overlaps(newer, older)
+    newer.id != older.id
+        && newer.range_version() > older.range_version()
+        && reaches_end
+        && overlaps(newer, older)
 }

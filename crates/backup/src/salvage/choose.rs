@@ -31,7 +31,7 @@ pub(super) enum Quality {
 
 impl Replica {
     fn progress(&self) -> (u64, u64, (u64, u64)) {
-        let epoch = self.region.region_epoch.unwrap_or_default();
+        let epoch = self.region.epoch();
         (epoch.version, epoch.conf_ver, self.last)
     }
 }

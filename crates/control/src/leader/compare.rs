@@ -108,7 +108,7 @@ impl Leader {
         });
         comparison.replicas = join_all(prepared).await;
         // The epoch ensures that the range and the voters are still the same at the checkpoint.
-        let propose = Step::Propose(region.region_epoch.unwrap_or_default());
+        let propose = Step::Propose(region.epoch());
         let time = context.host.time_until(deadline);
         let proposed = self.step(&comparison, leader.store_id, propose, time).await;
         proposed.map_err(|error| pending(&format!("cannot be compared now: {error}")))?;

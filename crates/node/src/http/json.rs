@@ -75,7 +75,7 @@ fn named_peer(peer: &Peer) -> PeerName {
 }
 
 fn epoch(region: &Region) -> Epoch {
-    let epoch = region.region_epoch.unwrap_or_default();
+    let epoch = region.epoch();
     Epoch {
         conf_ver: epoch.conf_ver,
         version: epoch.version,

@@ -21,7 +21,6 @@ use crate::apply::peer::{ApplyPeer, Held};
 use crate::error::Error;
 use crate::fatal::{ApplyError, ReadError};
 use crate::journal::Journal;
-use crate::local_regions::range_version;
 use crate::message::apply::{ApplyOutput, EntriesTask, RegionChange, Waiting};
 use crate::metrics::StoreMetrics;
 use crate::metrics::write_stages::ExecutedWrite;
@@ -159,7 +158,7 @@ impl<E: Engine> ApplyBatch<'_, E> {
             self.refuse(take(waiting), &Error::NotLeader { region_id, leader });
             return Ok(());
         }
-        if !command.commands.is_empty() && range_version(&peer.region) != entry_version(&command) {
+        if !command.commands.is_empty() && peer.region.range_version() != entry_version(&command) {
             let current = vec![(*peer.region).clone()];
             self.refuse(take(waiting), &Error::EpochNotMatch { region_id, current });
             return Ok(());

@@ -12,7 +12,7 @@ use strata_storage::{Cached, Engine, keys, raw_value};
 use super::{Gate, GateAction, to_shard};
 use crate::error::Error;
 use crate::fatal::ReadError;
-use crate::local_regions::{LocalRegion, range_version};
+use crate::local_regions::LocalRegion;
 use crate::request::pending::{Expiry, PendingRequest, ReadBody, ReadClass, ReadTask};
 use crate::request::serve::{Served, serve, serve_raw};
 use crate::request::timeline::Stage;
@@ -98,7 +98,7 @@ impl<E: Engine> Gate<E> {
         }
         // The request was validated against the range in `entry`, which may already be outdated.
         // Remember that range's version, so that `is_unchanged` detects a split.
-        let version = range_version(&entry.region);
+        let version = entry.region.range_version();
         if matches!(body, ReadBody::Snapshot { term } if *term != entry.view.term()) {
             return Ok(Attempt::ToShard);
         }

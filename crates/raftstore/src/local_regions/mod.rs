@@ -58,11 +58,6 @@ impl LocalRegion {
     }
 }
 
-/// Returns the `version` of a region's epoch.
-pub(crate) fn range_version(region: &Region) -> u64 {
-    region.region_epoch.map_or(0, |epoch| epoch.version)
-}
-
 /// Returns the region's peer with the given ID, or `None` if the ID is 0 or unknown.
 pub fn find_peer(region: &Region, peer_id: u64) -> Option<Peer> {
     region.peers.iter().find(|peer| peer.id == peer_id).cloned()

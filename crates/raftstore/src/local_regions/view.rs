@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use strata_proto::metapb::{Peer, Region};
 use strata_proto::stratapb::MergeStatus;
 
-use super::{CheckpointReaders, range_version};
+use super::CheckpointReaders;
 use crate::containment::Containment;
 use crate::time::Now;
 
@@ -156,7 +156,7 @@ impl PeerView {
     /// Creates the view for a peer that is about to be created.
     pub(crate) fn new(region: &Region) -> Self {
         PeerView {
-            range_version: AtomicU64::new(range_version(region)),
+            range_version: AtomicU64::new(region.range_version()),
             ..PeerView::default()
         }
     }
@@ -250,7 +250,7 @@ impl PeerView {
 
     /// Returns whether `region` has the membership that the peer has applied.
     pub(crate) fn has_membership_of(&self, region: &Region) -> bool {
-        region.region_epoch.unwrap_or_default().conf_ver == self.conf_ver.load(Ordering::SeqCst)
+        region.epoch().conf_ver == self.conf_ver.load(Ordering::SeqCst)
     }
 
     pub(crate) fn note_read(&self, now: Duration) {

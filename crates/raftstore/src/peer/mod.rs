@@ -49,7 +49,7 @@ use strata_storage::bootstrap::BOOTSTRAP_TERM;
 use strata_storage::{Engine, PeerStorage};
 
 use crate::error::Error;
-use crate::local_regions::{PeerNumbers, PeerView, find_peer, range_version};
+use crate::local_regions::{PeerNumbers, PeerView, find_peer};
 use crate::message::apply::Proposal;
 use crate::metrics::StoreMetrics;
 use crate::options::StoreOptions;
@@ -299,8 +299,8 @@ impl<E: Engine> Peer<E> {
         let is_current =
             self.apply_state.applied_term == self.term || planted!(ServesBeforeOwnTerm);
         let numbers = PeerNumbers {
-            range_version: range_version(&self.region),
-            conf_ver: self.region.region_epoch.unwrap_or_default().conf_ver,
+            range_version: self.region.range_version(),
+            conf_ver: self.region.epoch().conf_ver,
             term: self.term,
             serving_term: if self.leads() && is_current {
                 self.term

@@ -261,7 +261,7 @@ impl Creations {
             return refuse;
         };
         if let Some(tombstone) = tombstone {
-            let gone = tombstone.region_epoch.unwrap_or_default();
+            let gone = tombstone.epoch();
             let older = epoch.conf_ver < gone.conf_ver;
             let removed = knows_members(&tombstone) && find_peer(&tombstone, from.id).is_none();
             if older && removed && expects_reply(message) {

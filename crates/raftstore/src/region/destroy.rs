@@ -67,7 +67,7 @@ impl<E: Engine> Peer<E> {
     /// Handles another member's report that this peer has been removed from the region. `conf_ver`
     /// is the version of the membership that excludes this peer.
     pub(crate) fn on_tombstone(&mut self, context: &mut StepContext<'_>, conf_ver: u64) {
-        let own = self.region.region_epoch.unwrap_or_default().conf_ver;
+        let own = self.region.epoch().conf_ver;
         if conf_ver > own {
             self.schedule_destroy(context);
         } else {

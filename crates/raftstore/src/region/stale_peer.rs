@@ -72,7 +72,7 @@ impl<E: Engine> Peer<E> {
         context: &mut StepContext<'_>,
         message: &RaftMessage,
     ) -> bool {
-        let own = self.region.region_epoch.unwrap_or_default();
+        let own = self.region.epoch();
         let sent = message.region_epoch.unwrap_or_default();
         let Some(from) = message.from_peer else {
             return false;

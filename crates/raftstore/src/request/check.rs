@@ -98,7 +98,7 @@ pub(crate) fn check_epoch(
     body: &RequestBody,
     (region, split_off): (&Region, &[Region]),
 ) -> Result<(), Error> {
-    let known = region.region_epoch.unwrap_or_default();
+    let known = region.epoch();
     let is_admin = matches!(body, admin_request!());
     match &header.epoch {
         _ if planted!(StepWithoutEpochCheck) && matches!(body, RequestBody::ChangePeers { .. }) => {

@@ -11,7 +11,7 @@ use strata_planted_faults::planted;
 use strata_proto::metapb::Region;
 
 use crate::error::Error;
-use crate::local_regions::{PeerView, range_version};
+use crate::local_regions::PeerView;
 use crate::metrics::{Counter, StoreMetrics};
 use crate::request::{Cancellation, ReadCommand, Reply, Request};
 
@@ -153,7 +153,7 @@ impl ReadTask {
     /// be called after the snapshot was taken.
     pub(crate) fn superseded(&self) -> Option<Error> {
         let region_id = self.region.id;
-        if self.view.range_version() != range_version(&self.region) {
+        if self.view.range_version() != self.region.range_version() {
             // An empty list of current regions makes the client look up the region again.
             let current = Vec::new();
             return Some(Error::EpochNotMatch { region_id, current });

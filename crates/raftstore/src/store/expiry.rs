@@ -20,7 +20,7 @@ use std::sync::Arc;
 
 use strata_storage::{Cf, Engine, Error, ExpiredRange, keys, read_durable_apply_state};
 
-use crate::local_regions::{LocalRegions, RegionsStamp, SYSTEM_REGION_ID, range_version};
+use crate::local_regions::{LocalRegions, RegionsStamp, SYSTEM_REGION_ID};
 
 /// Keeps the data engine's region clocks up to date.
 #[derive(Debug, Default)]
@@ -139,7 +139,7 @@ impl RegionClocks {
                 let clock_ms = entry.view.numbers().clock_ms;
                 // Check the region's epoch version after reading the clock. If the region was split
                 // in the meantime, part of the range belongs to another region with its own clock.
-                let is_whole = entry.view.range_version() == range_version(&entry.region);
+                let is_whole = entry.view.range_version() == entry.region.range_version();
                 is_whole.then_some((entry.region.id, clock_ms))
             })
             .collect();

@@ -224,7 +224,7 @@ impl Operator {
             number,
             peer_ids: Vec::new(),
             leader: region.leader,
-            epoch: region.region.region_epoch.unwrap_or_default(),
+            epoch: region.region.epoch(),
             started: now,
             leaderless_since: None,
             due: None,

@@ -146,10 +146,9 @@ impl<E: Engine> PeerStorage<E> {
     /// If the region ID differs, or the epoch decreases.
     pub fn set_region(&mut self, region: Region) {
         assert_eq!(region.id, self.region.id, "region id changed");
-        let [old, new] =
-            [&self.region, &region].map(|region| region.region_epoch.unwrap_or_default());
+        let (old, new) = (self.region.epoch(), region.epoch());
         assert!(
-            new.conf_ver >= old.conf_ver && new.version >= old.version,
+            !new.is_behind(old),
             "region {}: epoch regression {old:?} -> {new:?}",
             region.id
         );

@@ -79,7 +79,7 @@ pub fn check_install<'a>(
             });
         }
         let epoch = |region: &Region| {
-            let epoch = region.region_epoch.unwrap_or_default();
+            let epoch = region.epoch();
             (epoch.conf_ver, epoch.version)
         };
         let (found, current) = (epoch(region), epoch(own));

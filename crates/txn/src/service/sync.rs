@@ -64,7 +64,7 @@ struct State {
 pub(crate) type Tenure = (u64, u64);
 
 pub(crate) fn tenure(region: &Region, term: u64) -> Tenure {
-    let version = region.region_epoch.map_or(0, |epoch| epoch.version);
+    let version = region.range_version();
     (term, version * u64::from(!planted!(WidenedRegionNotSynced)))
 }
 

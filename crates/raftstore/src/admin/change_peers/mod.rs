@@ -151,10 +151,9 @@ impl<E: Engine> Peer<E> {
 
     /// Updates the peer's region after an applied change.
     pub(crate) fn set_region(&mut self, region: Arc<Region>) {
-        let epoch = |region: &Region| region.region_epoch.unwrap_or_default();
-        let (old, new) = (epoch(&self.region), epoch(&region));
+        let (old, new) = (self.region.epoch(), region.epoch());
         assert!(
-            new.conf_ver >= old.conf_ver && new.version >= old.version,
+            !new.is_behind(old),
             "region {}: its epoch went from {old:?} to {new:?}",
             region.id
         );

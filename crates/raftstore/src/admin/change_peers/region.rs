@@ -160,7 +160,7 @@ fn leave_joint(region: &Region) -> Result<Region, PeerChangeError> {
 }
 
 fn raise_conf_ver(region: &mut Region, by: u64) {
-    let epoch = region.region_epoch.unwrap_or_default();
+    let epoch = region.epoch();
     region.region_epoch = Some(RegionEpoch {
         conf_ver: epoch.conf_ver + by,
         ..epoch

@@ -13,7 +13,6 @@ use super::leftover::tombstone_of_source;
 use crate::apply::{ApplyBatch, ApplyPeer};
 use crate::error::Error;
 use crate::fatal::{ApplyError, ReadError};
-use crate::local_regions::range_version;
 use crate::message::apply::{MergeApplied, RegionChange};
 use crate::request::RegionResponse;
 
@@ -77,10 +76,10 @@ impl<E: Engine> ApplyBatch<'_, E> {
             source_id: attempt.source_id,
         })?;
         write_region_state(self.overlay.batch_mut(), &tombstone_of_source(&source));
-        let epoch = peer.region.region_epoch.unwrap_or_default();
+        let epoch = peer.region.epoch();
         let version = match planted!(SourceVersionIgnored) {
             true => epoch.version,
-            false => epoch.version.max(range_version(&source)),
+            false => epoch.version.max(source.range_version()),
         };
         peer.region = Arc::new(Region {
             region_epoch: Some(RegionEpoch {
@@ -123,7 +122,7 @@ pub(super) fn is_allowed(
 ) -> bool {
     let is_source = (region.id, region.region_epoch) == (attempt.source_id, attempt.source_epoch);
     let is_target =
-        (region.id, range_version(region)) == (attempt.target_id, attempt.target_version);
+        (region.id, region.range_version()) == (attempt.target_id, attempt.target_version);
     let is_free = status.expects.is_none() && status.frozen.is_none();
     let may_thaw = !status.is_sealed || planted!(ThawedAfterSeal);
     match step {

@@ -44,8 +44,6 @@ use std::collections::BTreeSet;
 use strata_proto::metapb::{PeerRole, Region};
 use strata_proto::stratapb::MergeAttempt;
 
-use crate::local_regions::range_version;
-
 /// Returns whether two regions can be merged, and have the IDs and epochs that `attempt` names.
 fn is_pair(source: &Region, target: &Region, attempt: &MergeAttempt) -> bool {
     let stores = |region: &Region| -> Option<BTreeSet<u64>> {
@@ -54,7 +52,7 @@ fn is_pair(source: &Region, target: &Region, attempt: &MergeAttempt) -> bool {
         voters.collect()
     };
     (source.id, source.region_epoch) == (attempt.source_id, attempt.source_epoch)
-        && (target.id, range_version(target)) == (attempt.target_id, attempt.target_version)
+        && (target.id, target.range_version()) == (attempt.target_id, attempt.target_version)
         && !source.end_key.is_empty()
         && source.end_key == target.start_key
         && stores(source).is_some_and(|own| Some(own) == stores(target))

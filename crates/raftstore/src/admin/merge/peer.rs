@@ -8,7 +8,6 @@ use strata_proto::metapb::Region;
 use strata_proto::stratapb::MergeStatus;
 use strata_storage::Engine;
 
-use crate::local_regions::range_version;
 use crate::message::apply::MergeApplied;
 use crate::message::store::StoreRequest;
 use crate::peer::Peer;
@@ -52,7 +51,7 @@ impl<E: Engine> Peer<E> {
         let (leads, was_frozen) = (self.leads(), self.is_frozen());
         let (old, new) = (&self.region, &step.region);
         assert!(
-            old.end_key == new.end_key && range_version(old) <= range_version(new),
+            old.end_key == new.end_key && old.range_version() <= new.range_version(),
             "a merge step changed {old:?} to {new:?}"
         );
         let before = self.merge_status();

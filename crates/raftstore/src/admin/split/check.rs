@@ -15,7 +15,7 @@ use std::time::Duration;
 use strata_storage::Engine;
 
 use super::uncompressed::MERGEABLE_PART;
-use crate::local_regions::{SYSTEM_REGION_ID, range_version};
+use crate::local_regions::SYSTEM_REGION_ID;
 use crate::message::job::RegionJob;
 use crate::message::split::{Measured, SplitCause, SplitProposal};
 use crate::options::StoreOptions;
@@ -84,7 +84,7 @@ impl<E: Engine> Peer<E> {
     ) {
         self.size.is_measuring = false;
         self.size.measures_again_at = None;
-        if !self.leads() || version != range_version(&self.region) {
+        if !self.leads() || version != self.region.range_version() {
             self.size.bytes = None;
             return;
         }

@@ -140,7 +140,7 @@ pub(crate) fn split_region(
         .map(|one| one.split_key.clone())
         .collect();
     check_split(region, &keys)?;
-    let epoch = region.region_epoch.unwrap_or_default();
+    let epoch = region.epoch();
     let epoch = RegionEpoch {
         version: epoch.version + keys.len() as u64,
         ..epoch

@@ -15,7 +15,6 @@ use strata_proto::metapb::Region;
 use strata_storage::{Engine, EngineError, ScannedSize, keys};
 
 use super::size::{find_split_keys, is_empty};
-use crate::local_regions::range_version;
 use crate::message::split::{Measured, Uncompressed};
 
 /// The scheduler merges regions that are under `1 / MERGEABLE_PART` of the split size.
@@ -39,7 +38,7 @@ pub(crate) fn measure_uncompressed<E: Engine>(
         return Ok(measured);
     }
     // The region may have split or merged while the job was queued.
-    let version = range_version(region);
+    let version = region.range_version();
     if known.version != version {
         *known = Uncompressed {
             version,

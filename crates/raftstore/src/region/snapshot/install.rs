@@ -38,7 +38,7 @@ use strata_storage::snapshot::{MetaError, SnapshotError, begin_install, check_in
 use strata_storage::{Engine, write_region_state};
 
 use crate::admin::merge::leftover::tombstone_of_source;
-use crate::local_regions::{find_peer, find_peer_on, range_version};
+use crate::local_regions::{find_peer, find_peer_on};
 use crate::message::apply::ApplyTask;
 use crate::message::store::StoreRequest;
 use crate::peer::Peer;
@@ -214,7 +214,7 @@ impl<E: Engine> Peer<E> {
         });
         let own_peer = find_peer(&region, self.peer.id);
         self.peer = own_peer.expect("a snapshot that was checked names this peer");
-        let same_range = range_version(&self.region) == range_version(&region);
+        let same_range = self.region.range_version() == region.range_version();
         self.region = region;
         self.applying.on_snapshot(meta.index);
         self.committed = self.committed.max(meta.index);

@@ -28,7 +28,6 @@ use strata_raft::SnapshotStatus;
 use strata_storage::Engine;
 use strata_storage::snapshot::SnapshotError;
 
-use crate::local_regions::range_version;
 use crate::message::job::{JobDone, RegionJob};
 use crate::peer::Peer;
 use crate::peer::context::StepContext;
@@ -118,7 +117,7 @@ impl<E: Engine> Peer<E> {
                 context.metrics.snapshots_generated.increment();
                 let version = meta.region.as_ref().map(range_version);
                 storage.end_generating(Some(*meta));
-                if version == Some(range_version(&self.region)) {
+                if version == Some(self.region.range_version()) {
                     self.snapshots.generated_at = Some(now);
                 } else {
                     // The region was split during generation, so the snapshot covers the wrong

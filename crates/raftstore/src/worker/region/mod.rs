@@ -29,7 +29,7 @@ use strata_storage::snapshot::{SnapshotEngine, SnapshotError, SnapshotManager};
 use strata_storage::{EngineError, Error};
 
 use crate::admin::split::{measure, measure_uncompressed};
-use crate::local_regions::{LocalRegionsCell, range_version};
+use crate::local_regions::LocalRegionsCell;
 use crate::message::job::{JobDone, RegionJob};
 use crate::message::split::Measured;
 use crate::options::StoreOptions;
@@ -274,7 +274,7 @@ impl<E: SnapshotEngine> RegionWorker<E> {
         };
         Ok(JobDone::Measured {
             region_id,
-            version: range_version(&region),
+            version: region.range_version(),
             measured,
         })
     }

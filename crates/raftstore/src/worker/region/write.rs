@@ -28,7 +28,6 @@ use strata_storage::snapshot::{
 use strata_storage::{Cf, Durability, Error, WriteBatch, keys, supersedes};
 
 use super::{Shared, WorkerError, failure, is_damage};
-use crate::local_regions::range_version;
 use crate::message::job::{JobDone, RegionJob};
 
 /// Delay before an install is retried.
@@ -147,7 +146,7 @@ impl<E: SnapshotEngine> Writer<E> {
             // Remove the older regions that this snapshot overlaps from `installed`. Otherwise the
             // source of a completed merge would stay in `installed` until its clear job runs.
             let region = files.region();
-            let is_older = |other: &Region| range_version(other) < range_version(region);
+            let is_older = |other: &Region| other.range_version() < region.range_version();
             (self.installed).retain(|_, other| !(is_older(other) && overlaps(other, region)));
             self.installed.insert(region_id, region.clone());
             match &mut self.installer {
@@ -227,11 +226,7 @@ impl<E: SnapshotEngine> Writer<E> {
             // Drop this entry once the region's epoch in `LocalRegions` is at least as new as the
             // installed epoch.
             let shown = local_regions.get(*region_id);
-            let epoch = |region: &Region| region.region_epoch.unwrap_or_default();
-            shown.is_none_or(|entry| {
-                let (shown, own) = (epoch(&entry.region), epoch(region));
-                shown.version < own.version || shown.conf_ver < own.conf_ver
-            })
+            shown.is_none_or(|entry| entry.region.epoch().is_behind(region.epoch()))
         });
         // Ignore the source of a merge if the target's installed snapshot already covers it. The
         // store FSM may not have removed the source from `LocalRegions` yet.

@@ -23,7 +23,6 @@ use strata_proto::stratapb::merge_command::Step;
 use strata_proto::stratapb::{MergeAttempt, MergeCommand, MergeStatus, RegionStep};
 
 use crate::cluster_state::ClusterState;
-use crate::directory::version;
 use crate::schedule::operator::Progress;
 
 /// An attempt is abandoned after this time, unless its source is sealed.
@@ -55,7 +54,7 @@ impl Attempt {
             source_id: source.id,
             source_epoch: source.region_epoch,
             target_id: target.id,
-            target_version: version(target),
+            target_version: target.range_version(),
         };
         Attempt {
             abandoned_at: now + ATTEMPT_TIME,
@@ -134,7 +133,7 @@ impl Attempt {
             .directory
             .find_before(&self.boundary)
             .filter(|owner| {
-                let known = owner.region_epoch.unwrap_or_default();
+                let known = owner.epoch();
                 known.version > epoch.version
                     || (owner.id == self.id.source_id && known.conf_ver > epoch.conf_ver)
             });
@@ -154,7 +153,9 @@ impl Attempt {
             (Some(owner), _) if owner.id != self.id.source_id => Err(Progress::Done),
             // The target has absorbed the source, but the directory does not show the merge yet.
             (None, Some(target)) if target.start_key < self.boundary => Err(Progress::Running),
-            (None, Some(target)) if version(target) == self.id.target_version && !is_abandoned => {
+            (None, Some(target))
+                if target.range_version() == self.id.target_version && !is_abandoned =>
+            {
                 Ok(Step::Expect)
             }
             // Cancelling is safe. If a delayed `Expect` still takes effect, the target reports the

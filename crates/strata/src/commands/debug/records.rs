@@ -99,7 +99,7 @@ pub fn region_states(
 
 fn region_row(state: &RegionLocalState, hex: bool) -> Value {
     let region = state.region.clone().unwrap_or_default();
-    let epoch = region.region_epoch.unwrap_or_default();
+    let epoch = region.epoch();
     let peers: Vec<Value> = region.peers.iter().map(peer).collect();
     json!({
         "region_id": region.id,

@@ -42,7 +42,7 @@ impl Listing {
     pub fn json(&self, info: &RegionInfo) -> Value {
         let peer = |peer: &Peer| json!({ "peer_id": peer.id, "store_id": peer.store_id });
         let region = &info.region;
-        let epoch = region.region_epoch.unwrap_or_default();
+        let epoch = region.epoch();
         let json = json!({
             "region_id": region.id,
             "start_key_hex": hex::encode(&region.start_key),
@@ -63,7 +63,7 @@ impl Listing {
         }
         let row = |info: &RegionInfo| {
             let region = &info.region;
-            let epoch = region.region_epoch.unwrap_or_default();
+            let epoch = region.epoch();
             let stores = region.peers.iter().map(|peer| peer.store_id.to_string());
             let [start, end] = self
                 .names

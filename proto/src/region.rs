@@ -1,0 +1,41 @@
+//! Reads and compares the epochs of regions.
+
+use crate::metapb::{Region, RegionEpoch};
+
+impl Region {
+    /// Returns the epoch. Both of its numbers are 0 if the region has none.
+    #[inline]
+    #[must_use]
+    pub fn epoch(&self) -> RegionEpoch {
+        self.region_epoch.unwrap_or_default()
+    }
+
+    /// Returns the `version` of the epoch, which grows with each split and merge.
+    #[inline]
+    #[must_use]
+    pub fn range_version(&self) -> u64 {
+        self.epoch().version
+    }
+}
+
+impl RegionEpoch {
+    /// Returns whether this epoch lacks a change of the range or of the members that `other` has.
+    #[must_use]
+    pub fn is_behind(self, other: Self) -> bool {
+        self.version < other.version || self.conf_ver < other.conf_ver
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_epoch_is_behind_if_either_number_is_lower() {
+        let epoch = |version, conf_ver| RegionEpoch { conf_ver, version };
+        assert!(epoch(1, 3).is_behind(epoch(2, 2)));
+        assert!(epoch(3, 1).is_behind(epoch(2, 2)));
+        assert!(!epoch(2, 2).is_behind(epoch(2, 2)));
+        assert!(!epoch(3, 2).is_behind(epoch(2, 2)));
+    }
+}
