@@ -202,15 +202,16 @@ impl<'a> Attempts<'a> {
     }
 
     /// Returns as many of the first `items` as fit in one request, and the route of their region.
-    /// `items` must be sorted and not empty.
-    async fn first_batch<'i, I: Item>(
+    /// `items` must be sorted and not empty. The first item is included even if it exceeds `bytes_max`.
+    pub(super) async fn first_batch<'i, I: Item>(
         &mut self,
         items: &'i [I],
+        items_max: usize,
+        bytes_max: usize,
     ) -> TxnResult<(Arc<Route>, &'i [I])> {
         let route = self.locate(Position::At(encode(items[0].key()))).await?;
         let (mut count, mut bytes) = (1, items[0].size());
-        while count < items.len().min(self.items_max) && bytes + items[count].size() <= BATCH_BYTES
-        {
+        while count < items.len().min(items_max) && bytes + items[count].size() <= bytes_max {
             bytes += items[count].size();
             count += 1;
         }
@@ -226,7 +227,7 @@ impl<'a> Attempts<'a> {
         command: impl Fn(&[I]) -> C,
     ) -> TxnResult<(&'i [I], C::Response)> {
         loop {
-            let (route, batch) = self.first_batch(items).await?;
+            let (route, batch) = self.first_batch(items, self.items_max, BATCH_BYTES).await?;
             match self.send(route, command(batch)).await {
                 Ok(Some(response)) => return Ok((batch, response)),
                 Ok(None) => {}
@@ -265,7 +266,9 @@ impl TxnClient {
         }
         let mut batches = Vec::new();
         while !items.is_empty() {
-            let (_, batch) = Attempts::new(self).first_batch(items).await?;
+            let (_, batch) = Attempts::new(self)
+                .first_batch(items, usize::MAX, BATCH_BYTES)
+                .await?;
             items = &items[batch.len()..];
             batches.push(batch);
         }

@@ -1,13 +1,9 @@
 //! Writes many keys as independent one-phase commits, for restores and imports.
 
 use super::attempts::{Attempts, concurrently};
-use super::backend::Position;
-use super::keys::encode;
 use super::transaction::put;
 use super::{TxnClient, TxnError, TxnResult};
-use crate::Route;
 use bytes::Bytes;
-use std::sync::Arc;
 use std::time::Duration;
 use strata_proto::kvrpcpb::{Mutation, Op, PrewriteRequest};
 
@@ -90,9 +86,10 @@ impl TxnClient {
         }
         let (mut rest, mut tasks) = (&mutations[..], Vec::new());
         while !rest.is_empty() {
-            let (_, count) = first_batch(&mut Attempts::new(self), rest).await?;
-            let mut batch;
-            (batch, rest) = rest.split_at(count);
+            let (_, mut batch) = Attempts::new(self)
+                .first_batch(rest, COMMIT_KEYS_MAX, COMMIT_BYTES_MAX)
+                .await?;
+            rest = &rest[batch.len()..];
             tasks.push(async move {
                 while !batch.is_empty() {
                     batch = &batch[self.commit_first(batch, restores).await?..];
@@ -112,10 +109,13 @@ impl TxnClient {
         let first = &mutations[0].key;
         let mut attempts = Attempts::new(self);
         loop {
-            let (route, count) = first_batch(&mut attempts, mutations).await?;
+            let (route, batch) = attempts
+                .first_batch(mutations, COMMIT_KEYS_MAX, COMMIT_BYTES_MAX)
+                .await?;
+            let count = batch.len();
             let start_version = attempts.timestamp().await?;
             let request = PrewriteRequest {
-                mutations: mutations[..count].to_vec(),
+                mutations: batch.to_vec(),
                 // `mutations` may contain the empty key, because other clients can write that key.
                 // The empty key cannot be a primary, so name another key instead. This is harmless,
                 // because 1PC writes no locks.
@@ -157,25 +157,4 @@ impl TxnClient {
             }
         }
     }
-}
-
-/// Returns the region of the first mutation, and how many mutations one commit in it can take.
-async fn first_batch(
-    attempts: &mut Attempts<'_>,
-    mutations: &[Mutation],
-) -> TxnResult<(Arc<Route>, usize)> {
-    let route = attempts
-        .locate(Position::At(encode(&mutations[0].key)))
-        .await?;
-    let mut bytes = 0;
-    let fitting = mutations
-        .iter()
-        .take(COMMIT_KEYS_MAX)
-        .take_while(|mutation| {
-            bytes += mutation.key.len() + mutation.value.len();
-            bytes <= COMMIT_BYTES_MAX
-        });
-    let others = &mutations[1..fitting.count().max(1)];
-    let count = 1 + others.partition_point(|other| route.contains(&encode(&other.key)));
-    Ok((route, count))
 }
