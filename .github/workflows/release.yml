@@ -1,5 +1,5 @@
-# Attaches the files of `make release` and the image to a draft release. This workflow is linted, but
-# has never run.
+# Attaches the files of `make release`, the image and the Python wheel to a draft release. This workflow
+# is linted, but has never run.
 name: Release
 
 on:
@@ -67,8 +67,33 @@ jobs:
           name: ${{ matrix.runner }}
           path: files
 
+  # The wheel is pure Python, so one serves every processor.
+  wheel:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 10
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+
+      - uses: actions/setup-python@v6
+        with:
+          python-version-file: .python-version
+
+      - name: Build the wheel
+        run: |
+          python3 -m pip wheel --no-deps --wheel-dir files ./clients/python
+          cd files
+          wheel=$(echo stratakv-*.whl)
+          sha256sum "$wheel" >"${wheel%.whl}.sha256"
+
+      - uses: actions/upload-artifact@v4
+        with:
+          name: wheel
+          path: files
+
   draft:
-    needs: build
+    needs: [build, wheel]
     runs-on: ubuntu-24.04
     permissions:
       contents: write
