@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use parking_lot::RecursiveRwLock;
 
-use super::{MemEngine, Shared};
+use super::{MemEngine, Shared, family};
 use crate::damage::Damage;
 use crate::engine::{Cf, Direction, EngineError, Visitor};
 use crate::engine_range::EngineRange;
@@ -54,7 +54,7 @@ impl MemEngine {
         let state = self.shared.state.read();
         self.shared.check_readable(&state, cf)?;
         let (family, range) = (&state.visible[cf.position()], (start, Some(end)));
-        let _: ControlFlow<()> = family.scan(range, Direction::Forward, state.version, visit);
+        let _: ControlFlow<()> = family::scan(family, range, Direction::Forward, visit);
         Ok(())
     }
 }

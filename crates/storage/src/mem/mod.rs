@@ -5,7 +5,7 @@
 //!
 //! * A write is added to the list of unsynced batches and to the visible maps. A synced write moves
 //!   the whole list into the durable maps, as syncing a WAL would.
-//! * A read uses the visible maps, at the current version or a snapshot's version ([`family`]).
+//! * A read uses the visible maps, or a snapshot's copy of them ([`family`]).
 //! * A crash creates a new engine from the durable maps and a prefix of the list. Handles to the
 //!   old engine then return `Crashed`.
 //!
@@ -17,23 +17,23 @@
 mod corrupt;
 mod family;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use parking_lot::{Mutex, RecursiveRwLock};
+use parking_lot::RecursiveRwLock;
 use rand::RngExt;
 use strata_planted_faults::planted;
 
-use crate::batch::{Change, WriteBatch};
+use crate::batch::WriteBatch;
 use crate::damage::Damage;
 use crate::engine::{
     Cf, Direction, Durability, Engine, EngineError, EngineKind, Engines, ReadView, Visitor,
 };
 use corrupt::CorruptRanges;
-use family::{Family, Version};
+use family::Family;
 
 /// Limit on the size of the unsynced batches. Above it, the oldest batches become durable
 /// automatically, as if a full memtable were flushed. This bounds the engine's memory.
@@ -61,9 +61,6 @@ pub struct MemEngine {
 struct Shared {
     kind: EngineKind,
     state: RecursiveRwLock<State>,
-    /// Number of open snapshots at each version. It has a separate lock so that a snapshot can be
-    /// dropped during a scan.
-    snapshots: Mutex<BTreeMap<Version, usize>>,
     /// Whether each [`Fault`] is armed.
     faults: [AtomicBool; 4],
     damage: Damage,
@@ -72,9 +69,8 @@ struct Shared {
 
 #[derive(Default)]
 struct State {
-    version: Version,
-    visible: Vec<Family>,
-    durable: Vec<BTreeMap<Bytes, Bytes>>,
+    visible: Arc<[Family]>,
+    durable: Vec<Family>,
     unsynced: VecDeque<WriteBatch>,
     unsynced_bytes: usize,
     /// Error message of the first failed write or sync, if any.
@@ -87,7 +83,7 @@ impl MemEngine {
     #[must_use]
     pub fn new(kind: EngineKind) -> Self {
         let count = kind.column_families().len();
-        Self::with_state(kind, vec![BTreeMap::new(); count], Default::default())
+        Self::with_state(kind, vec![Family::new(); count], Default::default())
     }
 
     /// Creates an empty data engine and an empty Raft engine.
@@ -146,15 +142,16 @@ impl MemEngine {
         let mut old = std::mem::take(&mut *state);
         state.crashed = true;
         for batch in old.unsynced.iter().take(kept) {
-            apply_plain(&mut old.durable, batch);
+            family::apply(&mut old.durable, batch.changes());
         }
         if planted!(AppliedAheadOfData) && self.shared.kind == EngineKind::Kv {
             // Planted fault: the column families are not flushed together (violates rule
             // `atomic-flush`).
             let lost = old.unsynced.iter().skip(kept).flat_map(WriteBatch::changes);
-            for change in lost.filter(|change| change.cf() == Cf::Raft) {
-                apply_change(&mut old.durable, change);
-            }
+            family::apply(
+                &mut old.durable,
+                lost.filter(|change| change.cf() == Cf::Raft),
+            );
         }
         let damaged = (self.damage(), self.shared.corrupt.clone());
         Self::with_state(self.shared.kind, old.durable, damaged)
@@ -170,10 +167,10 @@ impl MemEngine {
 
     fn with_state(
         kind: EngineKind,
-        durable: Vec<BTreeMap<Bytes, Bytes>>,
+        durable: Vec<Family>,
         (damage, corrupt): (Damage, CorruptRanges),
     ) -> Self {
-        let visible = durable.iter().map(Family::from_plain).collect();
+        let visible = durable.clone().into();
         Self {
             shared: Arc::new(Shared {
                 kind,
@@ -182,7 +179,6 @@ impl MemEngine {
                     durable,
                     ..State::default()
                 }),
-                snapshots: Mutex::default(),
                 faults: Default::default(),
                 damage,
                 corrupt,
@@ -258,17 +254,23 @@ impl Shared {
         Ok(())
     }
 
-    fn get(&self, at: Option<Version>, cf: Cf, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+    fn get(
+        &self,
+        snapshot: Option<&[Family]>,
+        cf: Cf,
+        key: &[u8],
+    ) -> Result<Option<Bytes>, EngineError> {
         let state = self.state.read();
         self.check_readable(&state, cf)?;
         self.check_key(cf, key)?;
-        let at = at.unwrap_or(state.version);
-        Ok(state.visible[cf.position()].get(key, at))
+        Ok(snapshot.unwrap_or(&state.visible)[cf.position()]
+            .get(key)
+            .cloned())
     }
 
     fn scan(
         &self,
-        at: Option<Version>,
+        snapshot: Option<&[Family]>,
         cf: Cf,
         range: (&[u8], Option<&[u8]>),
         direction: Direction,
@@ -276,9 +278,9 @@ impl Shared {
     ) -> Result<(), EngineError> {
         let state = self.state.read();
         self.check_readable(&state, cf)?;
-        let at = at.unwrap_or(state.version);
+        let family = &snapshot.unwrap_or(&state.visible)[cf.position()];
         self.scan_to_corruption(cf, range, direction, |range| {
-            state.visible[cf.position()].scan(range, direction, at, visit)
+            family::scan(family, range, direction, visit)
         })
     }
 }
@@ -290,7 +292,7 @@ impl State {
             return false;
         };
         self.unsynced_bytes -= batch.approximate_bytes();
-        apply_plain(&mut self.durable, &batch);
+        family::apply(&mut self.durable, batch.changes());
         true
     }
 
@@ -298,27 +300,6 @@ impl State {
         if !batch.is_empty() {
             self.unsynced_bytes += batch.approximate_bytes();
             self.unsynced.push_back(batch.clone());
-        }
-    }
-
-    fn apply(&mut self, batch: &WriteBatch, open: &BTreeMap<Version, usize>) {
-        let oldest = open.keys().next().copied().unwrap_or(self.version);
-        let newest = open.keys().next_back().copied();
-        self.version += 1;
-        for family in &mut self.visible {
-            family.prune_before(oldest);
-        }
-        for change in batch.changes() {
-            let family = &mut self.visible[change.cf().position()];
-            match change {
-                Change::Put { key, value, .. } => {
-                    family.set(key, Some(value.joined()), self.version, newest);
-                }
-                Change::Delete { key, .. } => family.set(key, None, self.version, newest),
-                Change::DeleteRange { start, end, .. } => {
-                    family.delete_range(start, end, self.version, newest);
-                }
-            }
         }
     }
 }
@@ -364,7 +345,7 @@ impl Engine for MemEngine {
             shared.sync(&mut state)?;
         }
         while state.unsynced_bytes > UNSYNCED_BYTES_MAX && state.sync_oldest() {}
-        state.apply(batch, &shared.snapshots.lock());
+        family::apply(Arc::make_mut(&mut state.visible), batch.changes());
         Ok(())
     }
 
@@ -395,14 +376,9 @@ impl Engine for MemEngine {
     }
 
     fn snapshot(&self) -> MemSnapshot {
-        let state = self.shared.state.read();
-        let version = state.version;
-        *self.shared.snapshots.lock().entry(version).or_default() += 1;
         MemSnapshot {
-            open: Arc::new(OpenSnapshot {
-                shared: self.shared.clone(),
-                version,
-            }),
+            shared: self.shared.clone(),
+            families: self.shared.state.read().visible.clone(),
         }
     }
 }
@@ -436,8 +412,8 @@ impl ReadView for MemDurable<'_> {
     ) -> Result<(), EngineError> {
         self.engine.shared.check_family(cf)?;
         let state = self.engine.shared.state.read();
-        let family = Family::from_plain(&state.durable[cf.position()]);
-        let _: ControlFlow<()> = family.scan((start, end), direction, 0, visit);
+        let family = &state.durable[cf.position()];
+        let _: ControlFlow<()> = family::scan(family, (start, end), direction, visit);
         Ok(())
     }
 }
@@ -445,29 +421,13 @@ impl ReadView for MemDurable<'_> {
 /// A point-in-time view of a [`MemEngine`].
 #[derive(Clone)]
 pub struct MemSnapshot {
-    open: Arc<OpenSnapshot>,
-}
-
-struct OpenSnapshot {
     shared: Arc<Shared>,
-    version: Version,
-}
-
-impl Drop for OpenSnapshot {
-    fn drop(&mut self) {
-        let mut open = self.shared.snapshots.lock();
-        if let Some(count) = open.get_mut(&self.version) {
-            *count -= 1;
-            if *count == 0 {
-                open.remove(&self.version);
-            }
-        }
-    }
+    families: Arc<[Family]>,
 }
 
 impl ReadView for MemSnapshot {
     fn get(&self, cf: Cf, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        self.open.shared.get(Some(self.open.version), cf, key)
+        self.shared.get(Some(&self.families), cf, key)
     }
 
     fn scan(
@@ -478,31 +438,8 @@ impl ReadView for MemSnapshot {
         direction: Direction,
         visit: Visitor<'_>,
     ) -> Result<(), EngineError> {
-        let at = Some(self.open.version);
-        self.open
-            .shared
-            .scan(at, cf, (start, end), direction, visit)
-    }
-}
-
-fn apply_plain(families: &mut [BTreeMap<Bytes, Bytes>], batch: &WriteBatch) {
-    for change in batch.changes() {
-        apply_change(families, change);
-    }
-}
-
-fn apply_change(families: &mut [BTreeMap<Bytes, Bytes>], change: &Change) {
-    let family = &mut families[change.cf().position()];
-    match change {
-        Change::Put { key, value, .. } => {
-            family.insert(key.clone(), value.joined());
-        }
-        Change::Delete { key, .. } => {
-            family.remove(key);
-        }
-        Change::DeleteRange { start, end, .. } => {
-            family.extract_if(start..end, |_, _| true).for_each(drop);
-        }
+        self.shared
+            .scan(Some(&self.families), cf, (start, end), direction, visit)
     }
 }
 
