@@ -19,25 +19,23 @@
 //! A holder can publish a *value*, such as its address. The documented record has no field for it, so it
 //! is stored in the owner's field, after [`VALUE_MARK`] and a checksum of the key.
 
-use super::retries::Locking;
 use super::snapshot::Stored;
-use super::{Item, Snapshot, Transaction, TxnClient, TxnError, TxnResult};
+use super::{Item, Snapshot, TxnError, TxnResult};
 use crate::Timestamp;
 use std::time::Duration;
-use strata_proto::kvrpcpb::{DiskFullOpt, StrataMark};
+use strata_proto::kvrpcpb::StrataMark;
 
-const TTL_MIN: Duration = Duration::from_secs(3);
-const TTL_MAX: Duration = Duration::from_secs(3600);
+pub(super) const TTL_MAX: Duration = Duration::from_secs(3600);
 /// A holder measures its TTL on its own clock, but the lease expires by the cluster's time. This is added
 /// to each TTL, for the outages and jumps of that time that are too short for a store to notice.
-const GRACE: Duration = Duration::from_secs(2);
+pub(super) const GRACE: Duration = Duration::from_secs(2);
 /// Ten years. A lock's token is a timestamp from its acquisition, and nobody holds a lock for this
 /// long. A value that expires more than this after its token is therefore taken for an
 /// application's own data, and not for a lock.
 const HELD_MS_MAX: i64 = 10 * 365 * 86_400_000;
 /// Maximum size of the `owner` field in a lock's record. Older releases would not recognize a
 /// record with a longer one as a lock.
-const OWNER_BYTES_MAX: usize = 256;
+pub(super) const OWNER_BYTES_MAX: usize = 256;
 /// In the `owner` field of a lock's record, this character separates the owner's name from the
 /// value that the holder has published. Unicode reserves the code point for such internal uses.
 const VALUE_MARK: char = '\u{fdd0}';
@@ -153,7 +151,7 @@ impl Lease {
     }
 
     /// Returns the lease of a key that is used as a lock.
-    fn of(stored: Option<Stored>) -> Result<Option<Self>, LockError> {
+    pub(super) fn of(stored: Option<Stored>) -> Result<Option<Self>, LockError> {
         let decode = |stored: Stored| Self::decode(&stored.value, stored.mark.is_lock());
         stored
             .map(|stored| decode(stored).ok_or(LockError::NotALock))
@@ -201,7 +199,7 @@ impl Lease {
     }
 
     /// Splits the lock's `owner` field into the owner's name and the value that it has published.
-    fn parts(&self) -> (&str, Option<&str>) {
+    pub(super) fn parts(&self) -> (&str, Option<&str>) {
         let parts = self
             .owner
             .split_once(VALUE_MARK)
@@ -226,7 +224,7 @@ impl Lease {
 
 /// Returns the `owner` field for a lock whose holder publishes `value`: the owner's name, a
 /// separator, a checksum of the lock's key, and the value.
-fn owner_with_value(key: &[u8], owner: &str, value: &str) -> TxnResult<String> {
+pub(super) fn owner_with_value(key: &[u8], owner: &str, value: &str) -> TxnResult<String> {
     let checksum = crc32fast::hash(key);
     let field = format!("{owner}{VALUE_MARK}{checksum:0CHECKSUM_DIGITS$x}{value}");
     if owner.contains(VALUE_MARK) || !is_valid_owner(&field) {
@@ -238,7 +236,7 @@ fn owner_with_value(key: &[u8], owner: &str, value: &str) -> TxnResult<String> {
     Ok(field)
 }
 
-fn is_valid_owner(owner: &str) -> bool {
+pub(super) fn is_valid_owner(owner: &str) -> bool {
     (1..=OWNER_BYTES_MAX).contains(&owner.len()) && !owner.contains(char::is_control)
 }
 
@@ -253,7 +251,7 @@ pub(super) enum Claim<'a> {
 impl Claim<'_> {
     /// Returns the caller's lease, given the stored one: the one that it holds, or a new one if it is
     /// acquiring a free lock. `try_change` then sets its expiry.
-    fn lease(self, stored: Option<Lease>, now: Timestamp) -> Result<Lease, LockError> {
+    pub(super) fn lease(self, stored: Option<Lease>, now: Timestamp) -> Result<Lease, LockError> {
         let lowest = stored
             .as_ref()
             .map_or(Some(0), |old| old.token.checked_add(1));
@@ -272,196 +270,6 @@ impl Claim<'_> {
             (Self::Token(_), _) => Err(LockError::Lost),
         }
     }
-}
-
-/// One call that acquires, renews or releases a lock.
-#[derive(Clone, Copy)]
-pub(super) struct Change<'a> {
-    pub(super) key: &'a [u8],
-    pub(super) claim: Claim<'a>,
-    /// How long the lock is to last from now, or `None` to release it.
-    pub(super) ttl: Option<Duration>,
-    /// The value that the holder publishes with the lock, or `None` to keep the current one.
-    pub(super) value: Option<&'a str>,
-}
-
-impl Change<'_> {
-    pub(super) fn validate(self) -> TxnResult<()> {
-        if let Claim::Owner(owner) = self.claim {
-            if !is_valid_owner(owner) {
-                return Err(TxnError::InvalidArgument(format!(
-                    "owner must have 1 to {OWNER_BYTES_MAX} bytes, and no control character"
-                )));
-            }
-            if let Some(value) = self.value {
-                owner_with_value(self.key, owner, value)?;
-            }
-        }
-        if (self.ttl).is_some_and(|ttl| !(TTL_MIN..=TTL_MAX).contains(&ttl)) {
-            let message = format!("ttl must be from {TTL_MIN:?} to {TTL_MAX:?}");
-            return Err(TxnError::InvalidArgument(message));
-        }
-        Ok(())
-    }
-}
-
-impl TxnClient {
-    /// Acquires the lock at `key` for `ttl`, from 3 to 3,600 s, and returns its token. Pass the token
-    /// in [`Check::Lock`](super::Check::Lock) to fence writes.
-    ///
-    /// `owner` must be unique to the process. If it already holds the lock, the call renews it and
-    /// returns the same token, so it can be repeated after an unknown outcome.
-    ///
-    /// # Errors
-    /// [`LockError::Held`], [`LockError::NotALock`] or [`LockError::Txn`]. To wait for a held lock, use
-    /// [`Self::acquire_lock_with`].
-    pub async fn acquire_lock(
-        &self,
-        key: &[u8],
-        owner: &str,
-        ttl: Duration,
-    ) -> Result<u64, LockError> {
-        let change = Change {
-            key,
-            claim: Claim::Owner(owner),
-            ttl: Some(ttl),
-            value: None,
-        };
-        self.change_lease(change).await
-    }
-
-    /// Keeps a lock for at least `ttl` from now.
-    ///
-    /// # Errors
-    /// [`LockError::Lost`], [`LockError::NotALock`] or [`LockError::Txn`].
-    pub async fn renew_lock(&self, key: &[u8], token: u64, ttl: Duration) -> Result<(), LockError> {
-        self.renew_lock_with(key, token, ttl, None).await
-    }
-
-    /// Like [`Self::renew_lock`], and replaces the holder's value if `value` is given.
-    ///
-    /// # Errors
-    /// Same as [`Self::renew_lock`].
-    pub async fn renew_lock_with(
-        &self,
-        key: &[u8],
-        token: u64,
-        ttl: Duration,
-        value: Option<&str>,
-    ) -> Result<(), LockError> {
-        let change = Change {
-            key,
-            claim: Claim::Token(token),
-            ttl: Some(ttl),
-            value,
-        };
-        self.change_lease(change).await.map(drop)
-    }
-
-    /// Releases a lock, and deletes its key.
-    ///
-    /// # Errors
-    /// Same as [`Self::renew_lock`].
-    pub async fn release_lock(&self, key: &[u8], token: u64) -> Result<(), LockError> {
-        let change = Change {
-            key,
-            claim: Claim::Token(token),
-            ttl: None,
-            value: None,
-        };
-        // If a full disk refused the release, the lock would stay held long after there is space again.
-        // Acquisitions are refused meanwhile, so releases use little of the disk's reserve.
-        let mut client = self.clone();
-        client.disk_full = DiskFullOpt::AllowedOnAlmostFull;
-        client.change_lease(change).await.map(drop)
-    }
-
-    /// Returns who holds the lock at `key`, if anyone does.
-    ///
-    /// # Errors
-    /// [`LockError::NotALock`] or [`LockError::Txn`].
-    pub async fn lock_holder(&self, key: &[u8]) -> Result<Option<LockHolder>, LockError> {
-        let now = self.timestamp().await?;
-        let lease = Lease::read(&self.snapshot(now), key).await??;
-        // A waiter's record has the same form as a lock's.
-        let lease = lease.filter(|lease| lease.is_live(now) && !is_place(key));
-        Ok(lease.map(|lease| lease.holder(now)))
-    }
-
-    /// Extends the caller's lease, or without a `ttl` deletes it. Returns its token.
-    pub(super) async fn change_lease(&self, change: Change<'_>) -> Result<u64, LockError> {
-        change.validate()?;
-        let is_holder = match change.claim {
-            Claim::Token(_) => true,
-            Claim::Owner(_) => {
-                let now = self.timestamp().await?;
-                let stored = Lease::read(&self.snapshot(now), change.key).await??;
-                change.claim.lease(stored, now)?.is_live(now)
-            }
-        };
-        // Each fenced write of the holder briefly locks this key, to check its token. If the holder writes
-        // constantly, an optimistic renewal could conflict every time, until the lease has expired. It
-        // therefore uses pessimistic transactions, which wait for their turn. Before a release, those
-        // writes have usually ended, and an optimistic transaction saves a log entry.
-        let locking = match (is_holder, change.ttl) {
-            (false, _) => Locking::Never,
-            (true, None) => Locking::AfterConflict,
-            (true, Some(_)) => Locking::Always,
-        };
-        self.retry_conflicts(locking, |txn| try_change(txn, change))
-            .await?
-    }
-}
-
-pub(super) async fn try_change(
-    mut txn: Transaction,
-    change: Change<'_>,
-) -> TxnResult<Result<u64, LockError>> {
-    let key = change.key;
-    let stored = txn.read_for_update(key).await?;
-    // A pessimistic transaction may have waited for the key, and then reads what was written after
-    // it began. Its start timestamp is then too old to serve as the current time: as a new token,
-    // it could be lower than an earlier holder's, and a lease that has expired since would look
-    // live. Such a transaction therefore fetches a new timestamp.
-    let now = match txn.locks {
-        Some(_) => txn.snapshot.client.timestamp().await?,
-        None => txn.start_timestamp(),
-    };
-    let mut lease = match Lease::of(stored).and_then(|stored| change.claim.lease(stored, now)) {
-        Ok(lease) => lease,
-        Err(refused) => {
-            // The rollback only frees the key sooner. If it fails, the transaction's lock on the key
-            // expires by itself, so the caller should still get the reason for the refusal.
-            let _ = txn.rollback().await;
-            return Ok(Err(refused));
-        }
-    };
-    let mut mark = match lease.is_live(now) {
-        true => StrataMark::Renewal,
-        false => StrataMark::Lock,
-    };
-    if let Some(value) = change.value {
-        let owner = owner_with_value(key, lease.parts().0, value)?;
-        if owner != lease.owner {
-            (lease.owner, mark) = (owner, StrataMark::Lock);
-        }
-    }
-    match change.ttl {
-        Some(ttl) => {
-            let expires_ms = now.physical + (ttl + GRACE).as_millis() as i64;
-            lease.expires_ms = lease.expires_ms.max(expires_ms);
-            txn.put_stored(key, lease.stored(mark)).await?;
-        }
-        // A release normally deletes the key. But after a restore, this token may be ahead of the cluster's
-        // timestamps, and the next holder would get a lower one. The key then stays, as an expired lease.
-        None if lease.token >= now.version() => {
-            lease.expires_ms = 0;
-            txn.put_stored(key, lease.stored(mark)).await?;
-        }
-        None => txn.delete(key).await?,
-    }
-    txn.commit().await?;
-    Ok(Ok(lease.token))
 }
 
 /// Returns whether `key` has the form of a waiter's place.

@@ -21,7 +21,8 @@ use futures::future::{select, try_join};
 use futures::{TryStreamExt, future::ready};
 use strata_proto::kvrpcpb::StrataMark;
 
-use super::lease::{Change, Claim, Lease, PLACE_INFIX, is_place, try_change};
+use super::lease::{Claim, Lease, PLACE_INFIX, is_place};
+use super::lease_calls::{Change, try_change};
 use super::retries::Locking;
 use super::{LockError, Transaction, TxnClient, TxnError, TxnResult, WatchEvent, WatchOptions};
 use crate::{Scan, Timestamp};

@@ -28,6 +28,7 @@ mod hints;
 mod history;
 mod keys;
 pub(crate) mod lease;
+mod lease_calls;
 pub(crate) mod lease_list;
 pub(crate) mod lease_queue;
 pub(crate) mod lease_watch;
