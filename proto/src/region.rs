@@ -1,6 +1,6 @@
-//! Reads and compares the epochs of regions.
+//! Looks up the peers of regions, and reads and compares their epochs.
 
-use crate::metapb::{Region, RegionEpoch};
+use crate::metapb::{Peer, PeerRole, Region, RegionEpoch};
 
 impl Region {
     /// Returns the epoch. Both of its numbers are 0 if the region has none.
@@ -15,6 +15,29 @@ impl Region {
     #[must_use]
     pub fn range_version(&self) -> u64 {
         self.epoch().version
+    }
+
+    /// Returns the peer with the given ID, or `None` if the ID is 0 or unknown.
+    #[must_use]
+    pub fn peer(&self, peer_id: u64) -> Option<Peer> {
+        self.peers.iter().find(|peer| peer.id == peer_id).cloned()
+    }
+
+    /// Returns the peer on the given store.
+    #[must_use]
+    pub fn peer_on(&self, store_id: u64) -> Option<&Peer> {
+        self.peers.iter().find(|peer| peer.store_id == store_id)
+    }
+
+    /// Returns whether the region has a joint membership.
+    #[must_use]
+    pub fn is_joint(&self) -> bool {
+        self.peers.iter().any(|peer| {
+            matches!(
+                peer.role(),
+                PeerRole::IncomingVoter | PeerRole::DemotingVoter
+            )
+        })
     }
 }
 

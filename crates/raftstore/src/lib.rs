@@ -73,8 +73,7 @@ pub use level::{ClusterLevel, EXPIRY_LEVEL, FLOOR_LEVEL, KNOWN_LEVEL, TOKEN_LEVE
 pub use liveness::Liveness;
 pub use local_regions::{
     Checkpoint, CheckpointReaders, CheckpointSlot, HeldFor, LaggingPeer, LocalRegion, LocalRegions,
-    LocalRegionsCell, LogHold, PeerNumbers, PeerView, RegionsStamp, SYSTEM_REGION_ID, find_peer,
-    find_peer_on, is_joint, voter_sets,
+    LocalRegionsCell, LogHold, PeerNumbers, PeerView, RegionsStamp, SYSTEM_REGION_ID, voter_sets,
 };
 pub use message::apply::{
     Applied, ApplyOutput, ApplyTask, EntriesTask, MergeApplied, Proposal, RegionChange,

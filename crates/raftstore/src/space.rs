@@ -15,8 +15,8 @@ use strata_proto::stratapb::SnapshotMeta;
 use strata_storage::snapshot::{SNAPSHOT_DIR, SnapshotError, total_bytes};
 
 use crate::error::{DiskShortage, Error};
+use crate::local_regions::SYSTEM_REGION_ID;
 use crate::local_regions::voter_sets;
-use crate::local_regions::{SYSTEM_REGION_ID, find_peer};
 
 /// The stores that lack disk space. The default value means that all stores have enough space.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -114,7 +114,7 @@ impl SnapshotBudget {
         let (Some(space), Some(region)) = (budget.measured, region) else {
             return Ok(SnapshotGrant::default());
         };
-        let free = match find_peer(region, to_peer.id).map(|own| own.role()) {
+        let free = match region.peer(to_peer.id).map(|own| own.role()) {
             Some(PeerRole::Learner) if !planted!(DiskSpaceIgnored) => space.above_reserve,
             _ => space.above_floor,
         };

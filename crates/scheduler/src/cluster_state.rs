@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use strata_proto::metapb::{NodeState, Region};
-use strata_raftstore::find_peer_on;
 
 use crate::census::{Census, Process};
 use crate::directory::RegionDirectory;
@@ -84,7 +83,7 @@ impl ClusterState {
     /// Returns whether region 1, or any range of the directory, has a replica on the store.
     pub fn has_replica_on(&self, store_id: u64) -> bool {
         let mut regions = self.system.iter().chain(self.directory.ranges());
-        regions.any(|region| find_peer_on(region, store_id).is_some())
+        regions.any(|region| region.peer_on(store_id).is_some())
     }
 
     pub fn is_paused(&self) -> bool {

@@ -18,9 +18,7 @@ use strata_proto::raft_cmdpb::AdminRequest;
 use strata_proto::raft_serverpb::PeerState;
 use strata_proto::stratapb::merge_command::Step;
 use strata_proto::stratapb::{EntryCommand, RaftApplyState};
-use strata_raftstore::{
-    ApplyShard, ApplyTask, EntriesTask, RegionChange, SYSTEM_REGION_ID, find_peer_on,
-};
+use strata_raftstore::{ApplyShard, ApplyTask, EntriesTask, RegionChange, SYSTEM_REGION_ID};
 use strata_scheduler::SchedulerMachine;
 use strata_storage::snapshot::{Installed, Installer, SnapshotEngine, SnapshotError};
 use strata_storage::{
@@ -89,7 +87,7 @@ pub(super) fn replay<E: SnapshotEngine>(
             continue;
         };
         let skipped = format!("region {} is skipped", region.id);
-        if find_peer_on(&region, store.store_id).is_none() {
+        if region.peer_on(store.store_id).is_none() {
             warn(&skipped, &"it has no peer on this store");
             continue;
         }

@@ -17,7 +17,7 @@ use strata_proto::stratapb::checksum_replica_request::Step;
 use strata_proto::stratapb::{
     ChecksumReplicaRequest, Comparison, Mismatch, ReplicaChecksum, VerifyRegionRequest,
 };
-use strata_raftstore::{SYSTEM_REGION_ID, is_joint};
+use strata_raftstore::SYSTEM_REGION_ID;
 
 use super::Leader;
 use crate::calls::{self, CallError};
@@ -81,7 +81,7 @@ impl Leader {
         let region = region
             .ok_or_else(|| CallError::NotFound(format!("region {region_id} does not exist")))?;
         let pending = |why: &str| CallError::Pending(format!("region {region_id} {why}"));
-        if is_joint(&region) {
+        if region.is_joint() {
             return Err(pending("is changing its replicas"));
         }
         let own = local.and_then(|local| local.leader());

@@ -14,7 +14,6 @@ use strata_storage::Engine;
 
 use super::AdminCommand;
 use crate::error::Error;
-use crate::local_regions::is_joint;
 use crate::message::apply::Waiting;
 use crate::message::job::RegionJob;
 use crate::peer::Peer;
@@ -42,7 +41,7 @@ impl<E: Engine> Peer<E> {
     /// Runs on every tick. Schedules an attempt to leave any joint membership. Also refuses the
     /// queued request if it has waited too long for an earlier change to finish.
     pub(crate) fn tick_admin(&mut self, context: &mut StepContext<'_>) {
-        self.admin.leave_due = self.leads() && is_joint(&self.region);
+        self.admin.leave_due = self.leads() && self.region.is_joint();
         let now = context.now.monotonic;
         let park_time = context.options.park_time;
         if let Some(pending) = self.admin.waiting.take() {
@@ -63,14 +62,14 @@ impl<E: Engine> Peer<E> {
         if !self.leads() {
             return;
         }
-        if std::mem::take(&mut self.admin.leave_due) && is_joint(&self.region) {
+        if std::mem::take(&mut self.admin.leave_due) && self.region.is_joint() {
             // This proposal fails if the previous change has not been applied yet. The next tick
             // then retries the proposal.
             self.propose_admin(context, &AdminCommand::ChangePeers(Vec::new()));
         }
         self.propose_merge_step(context);
         // The request must wait until the region has left any joint membership.
-        let ready = !is_joint(&self.region);
+        let ready = !self.region.is_joint();
         let Some(pending) = self.admin.waiting.take_if(|_| ready) else {
             return;
         };

@@ -30,7 +30,7 @@ use strata_planted_faults::planted;
 use strata_proto::metapb::{Peer, PeerRole, Region};
 use strata_proto::raft_serverpb::{RaftMessage, ReadRound, VoterTerm};
 
-use crate::local_regions::{LocalRegion, LocalRegions, find_peer_on, voter_sets};
+use crate::local_regions::{LocalRegion, LocalRegions, voter_sets};
 use crate::options::StoreOptions;
 use crate::request::pending::PendingRequest;
 
@@ -223,7 +223,7 @@ impl Rounds {
                 let waiting = self.regions.get(&region_id)?;
                 Some(VoterTerm {
                     region_id,
-                    peer_id: find_peer_on(&waiting.entry.region, *store)?.id,
+                    peer_id: waiting.entry.region.peer_on(*store)?.id,
                     term: waiting.term,
                 })
             };

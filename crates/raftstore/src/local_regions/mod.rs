@@ -49,33 +49,13 @@ pub struct LocalRegion {
 impl LocalRegion {
     /// Returns the region's leader according to this store's peer.
     pub fn leader(&self) -> Option<Peer> {
-        find_peer(&self.region, self.view.leader())
+        self.region.peer(self.view.leader())
     }
 
     /// Returns whether this store's peer is the leader, according to the peer's published state.
     pub fn leads(&self) -> bool {
         self.view.leader() == self.peer.id
     }
-}
-
-/// Returns the region's peer with the given ID, or `None` if the ID is 0 or unknown.
-pub fn find_peer(region: &Region, peer_id: u64) -> Option<Peer> {
-    region.peers.iter().find(|peer| peer.id == peer_id).cloned()
-}
-
-/// Returns the region's peer on the given store.
-pub fn find_peer_on(region: &Region, store_id: u64) -> Option<&Peer> {
-    region.peers.iter().find(|peer| peer.store_id == store_id)
-}
-
-/// Returns whether a region has a joint membership.
-pub fn is_joint(region: &Region) -> bool {
-    region.peers.iter().any(|peer| {
-        matches!(
-            peer.role(),
-            PeerRole::IncomingVoter | PeerRole::DemotingVoter
-        )
-    })
 }
 
 /// Returns the stores of a region's old and new voters. A decision needs a majority of both sets, which

@@ -6,7 +6,6 @@ use strata_raft::Role;
 use strata_storage::Engine;
 
 use crate::error::Error;
-use crate::local_regions::find_peer_on;
 use crate::peer::context::StepContext;
 use crate::peer::state::sleep::Quiet;
 use crate::peer::{Peer, refuse_expired};
@@ -231,7 +230,7 @@ impl<E: Engine> Peer<E> {
 
     /// Reports to the Raft core that messages to a store could not be delivered.
     pub(crate) fn on_unreachable(&mut self, store_id: u64) {
-        if let Some(peer) = find_peer_on(&self.region, store_id)
+        if let Some(peer) = self.region.peer_on(store_id)
             && self.leads()
         {
             self.raft.report_unreachable(peer.id);

@@ -15,7 +15,7 @@ use strata_proto::eraftpb::MessageType;
 use strata_storage::Engine;
 
 use crate::held_logs::LongLog;
-use crate::local_regions::{HeldFor, LogHold, find_peer};
+use crate::local_regions::{HeldFor, LogHold};
 use crate::peer::Peer;
 use crate::peer::context::StepContext;
 use crate::peer::state::log_gc::LogCapacity;
@@ -123,7 +123,10 @@ impl<E: Engine> Peer<E> {
                 // will need the log after the snapshot that is being generated.
                 None => generating.filter(|_| progress.matched < facts.truncated)?,
             };
-            let peer = find_peer(&self.region, *id).filter(|peer| peer.id != self.peer.id)?;
+            let peer = self
+                .region
+                .peer(*id)
+                .filter(|peer| peer.id != self.peer.id)?;
             let entries = u128::from(facts.last.saturating_sub(since_index));
             let all = u128::from(facts.last.saturating_sub(facts.truncated).max(1));
             Some(HeldFor {

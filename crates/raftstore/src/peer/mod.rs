@@ -49,7 +49,7 @@ use strata_storage::bootstrap::BOOTSTRAP_TERM;
 use strata_storage::{Engine, PeerStorage};
 
 use crate::error::Error;
-use crate::local_regions::{PeerNumbers, PeerView, find_peer};
+use crate::local_regions::{PeerNumbers, PeerView};
 use crate::message::apply::Proposal;
 use crate::metrics::StoreMetrics;
 use crate::options::StoreOptions;
@@ -274,7 +274,7 @@ impl<E: Engine> Peer<E> {
 
     /// Returns the leader as of the last Ready.
     pub(crate) fn known_leader(&self) -> Option<metapb::Peer> {
-        find_peer(&self.region, self.leader)
+        self.region.peer(self.leader)
     }
 
     /// Adds the growth of the Raft core's counters since the last call to the metrics.

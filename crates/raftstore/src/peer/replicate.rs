@@ -26,7 +26,6 @@ use strata_proto::raft_serverpb::RaftMessage;
 use strata_raft::{EntryId, Ready, Role, Storage as _};
 use strata_storage::{Engine, FetchedLog};
 
-use crate::local_regions::find_peer;
 use crate::message::apply::{Applied, ApplyTask, EntriesTask, Proposal, RegionChange, Waiting};
 use crate::peer::context::StepContext;
 use crate::peer::sleep::is_wake_up;
@@ -79,7 +78,7 @@ impl<E: Engine> Peer<E> {
             return;
         }
         if let Some(from) = envelope.from_peer
-            && find_peer(&self.region, from.id).is_none()
+            && self.region.peer(from.id).is_none()
         {
             self.addresses.note(from);
         }

@@ -15,7 +15,7 @@ use strata_proto::pdpb::{PeerStats, RegionHeartbeatRequest};
 use strata_raft::Role;
 use strata_storage::Engine;
 
-use crate::local_regions::{LaggingPeer, find_peer};
+use crate::local_regions::LaggingPeer;
 use crate::options::StoreOptions;
 use crate::peer::Peer;
 use crate::peer::context::StepContext;
@@ -112,7 +112,7 @@ impl<E: Engine> Peer<E> {
         let lagging = self.raft.followers().filter_map(|(id, progress)| {
             let (now, options) = (context.now.monotonic, context.options);
             let lagging = LaggingPeer {
-                peer: find_peer(&self.region, id)?,
+                peer: self.region.peer(id)?,
                 entries: committed.saturating_sub(progress.matched),
                 is_live: self.log_gc.is_live(id, now, options),
                 needs_snapshot: progress.matched + 1 < first,

@@ -6,7 +6,6 @@ use strata_proto::raft_serverpb::RaftMessage;
 use strata_raft::SnapshotStatus;
 use strata_storage::Engine;
 
-use crate::local_regions::find_peer;
 use crate::peer::Peer;
 use crate::peer::context::StepContext;
 
@@ -16,7 +15,7 @@ impl<E: Engine> Peer<E> {
         if self.avoids_leading(message.msg_type(), true) {
             // This peer must not campaign, so the other peers have to elect a leader. They may be
             // asleep, so send a wake-up instead of the pre-vote request.
-            if let Some(to) = find_peer(&self.region, message.to) {
+            if let Some(to) = self.region.peer(message.to) {
                 self.send_wake_up(context, to);
             }
             return;
@@ -25,7 +24,7 @@ impl<E: Engine> Peer<E> {
             return;
         }
         let snapshot = message.msg_type() == MessageType::MsgSnapshot;
-        let known = find_peer(&self.region, message.to);
+        let known = self.region.peer(message.to);
         let Some(to_peer) = known.or_else(|| self.addresses.find(message.to)) else {
             context.metrics.messages_dropped_unknown.increment();
             if snapshot {
@@ -56,7 +55,7 @@ impl<E: Engine> Peer<E> {
         context: &mut StepContext<'_>,
         message: Message,
     ) -> Option<Message> {
-        let known = find_peer(&self.region, message.to);
+        let known = self.region.peer(message.to);
         let to_peer = known.or_else(|| self.addresses.find(message.to));
         let Some(to_peer) = to_peer.filter(|_| message.msg_type() != MessageType::MsgSnapshot)
         else {

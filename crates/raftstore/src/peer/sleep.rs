@@ -33,7 +33,7 @@ use strata_storage::Engine;
 use strata_storage::bootstrap::BOOTSTRAP_INDEX;
 
 use crate::liveness::Liveness;
-use crate::local_regions::{SYSTEM_REGION_ID, find_peer, is_joint};
+use crate::local_regions::SYSTEM_REGION_ID;
 use crate::options::StoreOptions;
 use crate::peer::Peer;
 use crate::peer::context::StepContext;
@@ -309,7 +309,7 @@ impl<E: Engine> Peer<E> {
             && self.region.id != SYSTEM_REGION_ID
             && self.apply_state.applied_term == self.term
             && !self.raft.has_pending_change()
-            && !is_joint(&self.region)
+            && !self.region.is_joint()
             && !self.is_merging()
     }
 
@@ -382,7 +382,7 @@ impl<E: Engine> Peer<E> {
         }
         let last = self.raft.storage().last().index;
         for (id, progress) in self.raft.followers() {
-            let peer = find_peer(&self.region, id);
+            let peer = self.region.peer(id);
             if progress.matched == last
                 && progress.acked_round >= quiet.round
                 && peer.is_some_and(|peer| context.liveness.is_alive(peer.store_id))
@@ -394,7 +394,9 @@ impl<E: Engine> Peer<E> {
 
     fn reachable_followers(&self, liveness: &Liveness) -> impl Iterator<Item = (u64, &Progress)> {
         self.raft.followers().filter(|(id, _)| {
-            find_peer(&self.region, *id).is_some_and(|peer| liveness.is_alive(peer.store_id))
+            self.region
+                .peer(*id)
+                .is_some_and(|peer| liveness.is_alive(peer.store_id))
         })
     }
 

@@ -11,7 +11,6 @@ use strata_proto::metapb::PeerRole;
 use strata_storage::Engine;
 
 use crate::error::{Error, InvalidRequest};
-use crate::local_regions::find_peer_on;
 use crate::peer::Peer;
 use crate::peer::context::StepContext;
 use crate::peer::state::admin::Transfer;
@@ -31,7 +30,9 @@ impl<E: Engine> Peer<E> {
         store_id: u64,
     ) {
         let region_id = self.region.id;
-        let voter = find_peer_on(&self.region, store_id)
+        let voter = self
+            .region
+            .peer_on(store_id)
             .filter(|peer| peer.role() == PeerRole::Voter)
             .map(|peer| peer.id);
         let result = match voter {

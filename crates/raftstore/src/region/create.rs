@@ -42,7 +42,7 @@ use strata_storage::snapshot::overlaps;
 use strata_storage::{Durability, Engine, PeerStorage};
 
 use crate::admin::merge::leftover::superseded_by;
-use crate::local_regions::{LocalRegions, PeerView, find_peer, find_peer_on};
+use crate::local_regions::{LocalRegions, PeerView};
 use crate::message::shard::{ShardEvent, StoreResponse, shard_of};
 use crate::message::store::StoreRequest;
 use crate::metrics::StoreMetrics;
@@ -263,12 +263,12 @@ impl Creations {
         if let Some(tombstone) = tombstone {
             let gone = tombstone.epoch();
             let older = epoch.conf_ver < gone.conf_ver;
-            let removed = knows_members(&tombstone) && find_peer(&tombstone, from.id).is_none();
+            let removed = knows_members(&tombstone) && tombstone.peer(from.id).is_none();
             if older && removed && expects_reply(message) {
                 let response = tombstone_response(message, gone).map(Box::new);
                 return Decision::Refuse { response };
             }
-            let own = find_peer_on(&tombstone, self.store_id).map_or(0, |own| own.id);
+            let own = tombstone.peer_on(self.store_id).map_or(0, |own| own.id);
             if epoch.conf_ver <= gone.conf_ver || to.id <= own {
                 return refuse;
             }

@@ -30,7 +30,6 @@ use strata_proto::metapb::{Peer as PeerMeta, RegionEpoch};
 use strata_proto::raft_serverpb::{ExtraMessage, ExtraMessageType, RaftMessage};
 use strata_storage::Engine;
 
-use crate::local_regions::find_peer;
 use crate::peer::Peer;
 use crate::peer::context::StepContext;
 
@@ -79,7 +78,7 @@ impl<E: Engine> Peer<E> {
         };
         let removed = self.is_initialized()
             && sent.conf_ver < own.conf_ver
-            && find_peer(&self.region, from.id).is_none();
+            && self.region.peer(from.id).is_none();
         if removed {
             context.metrics.messages_dropped_removed.increment();
             if expects_reply(message) {

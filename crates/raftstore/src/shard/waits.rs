@@ -8,7 +8,6 @@ use strata_proto::metapb::PeerRole;
 use strata_proto::stratapb::LaggingReplica;
 use strata_storage::Engine;
 
-use crate::local_regions::find_peer;
 use crate::metrics::progress::Progress;
 use crate::peer::Peer;
 use crate::shard::emit::ApplyQueue;
@@ -109,8 +108,10 @@ impl Waits {
             .filter(|(_, one)| one.matched < leader.committed);
         for (id, follower) in behind {
             // A learner is expected to be behind.
-            let voter =
-                find_peer(&leader.region, id).filter(|peer| peer.role() != PeerRole::Learner);
+            let voter = leader
+                .region
+                .peer(id)
+                .filter(|peer| peer.role() != PeerRole::Learner);
             let Some(voter) = voter else { continue };
             let wait = match before.remove(&id) {
                 Some(wait) if follower.matched < wait.index => wait,

@@ -41,8 +41,7 @@ use crate::gate::Gate;
 use crate::held_logs::HeldLogs;
 use crate::journal::Journal;
 use crate::local_regions::{
-    LocalRegion, LocalRegions, LocalRegionsCell, PeerView, SYSTEM_REGION_ID, find_peer,
-    find_peer_on,
+    LocalRegion, LocalRegions, LocalRegionsCell, PeerView, SYSTEM_REGION_ID,
 };
 use crate::message::shard::{ShardEvent, StoreResponse, apply_shard_of, shard_of};
 use crate::message::split::NewPeer;
@@ -299,7 +298,7 @@ impl<E: SnapshotEngine> StoreFsm<E> {
         let old = local_regions.get(region.id);
         let old = old.unwrap_or_else(|| panic!("region {}: merged, but not found", region.id));
         let entry = LocalRegion {
-            peer: find_peer(&region, old.peer.id).unwrap_or(old.peer),
+            peer: region.peer(old.peer.id).unwrap_or(old.peer),
             region,
             shard: old.shard,
             view: old.view.clone(),
@@ -345,7 +344,7 @@ impl<E: SnapshotEngine> StoreFsm<E> {
         );
         // At startup, the store identifies its own peer by looking for its store ID in the region's
         // peer list. That lookup must find this peer.
-        let own = find_peer_on(&region, self.store_id).map(|own| own.id);
+        let own = region.peer_on(self.store_id).map(|own| own.id);
         assert_eq!(
             own,
             Some(peer.id),
@@ -457,7 +456,7 @@ impl<E: SnapshotEngine> StoreFsm<E> {
         now: Now,
     ) -> Result<(Peer<E>, LocalRegion), LoadError> {
         let region_id = region.id;
-        let own = find_peer_on(region, self.store_id).ok_or(LoadError::NoPeerHere {
+        let own = region.peer_on(self.store_id).ok_or(LoadError::NoPeerHere {
             region_id,
             store_id: self.store_id,
         })?;

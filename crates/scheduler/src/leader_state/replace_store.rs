@@ -14,7 +14,6 @@ use std::time::Duration;
 use strata_planted_faults::planted;
 use strata_proto::metapb::{NodeState, Peer, PeerRole, Region};
 use strata_proto::stratapb::{ReplaceStoreRequest, StoreList};
-use strata_raftstore::is_joint;
 
 use super::{ChangeRefused, LeaderState, REMOVED_STORES_MAX};
 use crate::records::SYSTEM_REGION_ID;
@@ -196,7 +195,7 @@ impl LeaderState {
         // If the region has too many voters, the scheduler may remove one at any moment, and may
         // pick a healthy voter.
         let has_surplus = region.id != SYSTEM_REGION_ID && voters > list.replicas as usize;
-        if epoch != region.region_epoch || is_joint(region) || has_surplus {
+        if epoch != region.region_epoch || region.is_joint() || has_surplus {
             return Err("is changing its replicas".to_owned());
         }
         Ok(healthy)

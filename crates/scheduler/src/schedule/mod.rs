@@ -29,7 +29,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use strata_proto::stratapb::{OperatorStatus, PinnedLeader, RegionStep, SchedulingResponse};
-use strata_raftstore::is_joint;
 
 use crate::agent::PIN_TIME;
 use crate::cluster_state::ClusterState;
@@ -313,7 +312,7 @@ impl Schedule {
     fn is_free(&self, view: &View, region: &RegionView) -> bool {
         region.is_current
             && view.store(region.leader).is_live
-            && !is_joint(region.region)
+            && !region.region.is_joint()
             && !self.operators.contains_key(&region.region.id)
             && !self.merges.involves(region.region.id)
     }

@@ -16,7 +16,6 @@ use strata_proto::eraftpb::ConfChangeType;
 use strata_proto::metapb::{Peer, PeerRole, RegionEpoch};
 use strata_proto::raft_cmdpb::ChangePeerRequest;
 use strata_proto::stratapb::{OperatorStatus, RegionStep};
-use strata_raftstore::is_joint;
 
 use super::delays::odd_leader;
 use super::view::{RegionView, View};
@@ -210,7 +209,7 @@ impl Operator {
         // The steps are derived from the region's current peers, so no membership change may be in
         // progress.
         assert!(
-            region.is_current && !is_joint(region.region),
+            region.is_current && !region.region.is_joint(),
             "{plan:?} is based on the outdated or joint {region:?}"
         );
         assert!(
@@ -278,7 +277,7 @@ impl Operator {
         }
         // Wait if the region's report is outdated or its configuration is joint. The region's
         // leader leaves a joint configuration by itself.
-        if !region.is_current || is_joint(region.region) {
+        if !region.is_current || region.region.is_joint() {
             return Progress::Running;
         }
         if region.region.region_epoch != Some(self.epoch) {

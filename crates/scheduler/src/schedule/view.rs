@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use strata_proto::metapb::{NodeState, Peer, PeerRole, Region, Store};
 use strata_proto::stratapb::Mismatch;
-use strata_raftstore::find_peer_on;
 
 use super::Settings;
 use super::operator::Plan;
@@ -120,7 +119,7 @@ impl<'a> RegionView<'a> {
     }
 
     pub fn peer_on(&self, store_id: u64) -> Option<Peer> {
-        find_peer_on(self.region, store_id).copied()
+        self.region.peer_on(store_id).copied()
     }
 
     /// Iterates over the stores of the region's voters.

@@ -10,7 +10,6 @@ use strata_storage::{Engine, write_region_state};
 use super::{change_region, raft_change_of};
 use crate::apply::{ApplyBatch, ApplyPeer};
 use crate::error::{Error, InvalidRequest};
-use crate::local_regions::find_peer_on;
 use crate::message::apply::RegionChange;
 use crate::request::{PeerChange, RegionResponse};
 
@@ -18,7 +17,7 @@ use crate::request::{PeerChange, RegionResponse};
 /// missing from the region's members, it is added, so that the tombstone records its ID.
 pub(crate) fn tombstone_of(region: &Region, own: PeerMeta) -> RegionLocalState {
     let mut region = region.clone();
-    if find_peer_on(&region, own.store_id).is_none() {
+    if region.peer_on(own.store_id).is_none() {
         region.peers.push(own);
     }
     RegionLocalState {
@@ -38,14 +37,14 @@ impl<E: Engine> ApplyBatch<'_, E> {
         let region_id = peer.region.id;
         let region = change_region(&peer.region, changes)
             .map_err(|cause| InvalidRequest::PeerChange { region_id, cause })?;
-        let own = find_peer_on(&peer.region, self.store_id).copied();
+        let own = peer.region.peer_on(self.store_id).copied();
         peer.region = Arc::new(region.clone());
         self.changes.push(RegionChange::Conf {
             index: peer.state.applied_index,
             change: raft_change_of(changes),
             region: Some(peer.region.clone()),
         });
-        if let (Some(own), None) = (own, find_peer_on(&region, self.store_id)) {
+        if let (Some(own), None) = (own, region.peer_on(self.store_id)) {
             peer.removed = true;
             write_region_state(self.overlay.batch_mut(), &tombstone_of(&region, own));
             let region = peer.region.clone();

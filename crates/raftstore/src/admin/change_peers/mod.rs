@@ -39,7 +39,6 @@ use strata_storage::{Engine, conf_state_of};
 pub(crate) use apply::tombstone_of;
 
 use crate::error::{Error, InvalidRequest, PeerChangeError};
-use crate::local_regions::{find_peer, find_peer_on, is_joint};
 use crate::message::store::StoreRequest;
 use crate::peer::Peer;
 use crate::peer::context::StepContext;
@@ -128,7 +127,7 @@ impl<E: Engine> Peer<E> {
             region.id
         );
         for gone in &self.region.peers {
-            if find_peer(&region, gone.id).is_none() {
+            if region.peer(gone.id).is_none() {
                 // Remember the removed peer's store, because the leader still needs to send it a
                 // final message.
                 self.addresses.note(*gone);
@@ -139,8 +138,8 @@ impl<E: Engine> Peer<E> {
         }
         context.metrics.peer_changes.increment();
         self.set_region(region);
-        self.admin.leave_due = is_joint(&self.region);
-        if find_peer_on(&self.region, context.store_id).is_some() {
+        self.admin.leave_due = self.region.is_joint();
+        if self.region.peer_on(context.store_id).is_some() {
             context.out.store.push(StoreRequest::SetRegion {
                 region: self.region.clone(),
                 peer: self.peer,
@@ -157,7 +156,7 @@ impl<E: Engine> Peer<E> {
             "region {}: its epoch went from {old:?} to {new:?}",
             region.id
         );
-        if let Some(own) = find_peer(&region, self.peer.id) {
+        if let Some(own) = region.peer(self.peer.id) {
             self.peer = own;
         }
         self.raft.storage_mut().set_region((*region).clone());

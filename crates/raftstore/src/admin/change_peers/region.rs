@@ -16,7 +16,6 @@
 use strata_proto::metapb::{Peer, PeerRole, Region, RegionEpoch};
 
 use crate::error::PeerChangeError;
-use crate::local_regions::{find_peer, find_peer_on, is_joint};
 use crate::request::{PeerChange, PeerChangeKind};
 
 /// Maximum number of changes in one request.
@@ -56,7 +55,7 @@ pub(crate) fn change_region(
         return leave_joint(region);
     }
     check_changes(changes)?;
-    if is_joint(region) {
+    if region.is_joint() {
         return Err(PeerChangeError::AlreadyJoint);
     }
     let joint = changes.len() > 1;
@@ -64,7 +63,7 @@ pub(crate) fn change_region(
     for change in changes {
         apply_change(&mut next, change, joint)?;
     }
-    if joint && !is_joint(&next) {
+    if joint && !next.is_joint() {
         // Refuse a joint change that affects only learners. The Raft core would enter a joint
         // membership, but the region's record could not show this. The record marks a joint
         // membership only through the roles of its voters.
@@ -89,13 +88,13 @@ fn apply_change(
         store_id,
         ..
     } = change.peer;
-    if let Some(other) = find_peer_on(next, store_id).filter(|other| other.id != peer_id) {
+    if let Some(other) = next.peer_on(store_id).filter(|other| other.id != peer_id) {
         return Err(PeerChangeError::OtherPeerOnStore {
             store_id,
             peer_id: other.id,
         });
     }
-    let known = find_peer(next, peer_id);
+    let known = next.peer(peer_id);
     if let Some(other) = known.filter(|known| known.store_id != store_id) {
         return Err(PeerChangeError::OtherStore {
             peer_id,
@@ -141,7 +140,7 @@ fn apply_change(
 }
 
 fn leave_joint(region: &Region) -> Result<Region, PeerChangeError> {
-    if !is_joint(region) {
+    if !region.is_joint() {
         return Err(PeerChangeError::NotJoint);
     }
     let mut next = region.clone();
@@ -235,7 +234,7 @@ mod tests {
             change(AddLearner, 4),
         ];
         let joint = change_region(&start, &changes).unwrap();
-        assert!(is_joint(&joint));
+        assert!(joint.is_joint());
         let roles = vec![
             (1, DemotingVoter),
             (2, Voter),

@@ -11,7 +11,7 @@ use super::apply::is_allowed;
 use super::is_pair;
 use crate::admin::AdminCommand;
 use crate::error::{Error, InvalidRequest};
-use crate::local_regions::{SYSTEM_REGION_ID, find_peer};
+use crate::local_regions::SYSTEM_REGION_ID;
 use crate::peer::Peer;
 use crate::peer::context::StepContext;
 
@@ -122,7 +122,7 @@ impl<E: Engine> Peer<E> {
     fn lagging_stores(&self) -> impl Iterator<Item = u64> {
         let commit = self.raft.status().hard_state.commit;
         let lagging = (self.raft.followers()).filter(move |(_, one)| one.matched < commit);
-        lagging.map(|(id, _)| find_peer(&self.region, id).map_or(0, |peer| peer.store_id))
+        lagging.map(|(id, _)| self.region.peer(id).map_or(0, |peer| peer.store_id))
     }
 
     /// Reads the other region of a merge (the source or the target) from this store's data engine.

@@ -22,7 +22,6 @@ use crate::apply::sessions::{SessionContext, SessionId, SessionTable};
 use crate::apply::{ApplyBatch, ApplyPeer, clock_of};
 use crate::error::{Error, InvalidRequest};
 use crate::fatal::ApplyError;
-use crate::local_regions::find_peer_on;
 use crate::message::apply::{RegionChange, SplitApplied};
 use crate::request::RegionResponse;
 
@@ -77,7 +76,7 @@ impl<E: Engine> ApplyBatch<'_, E> {
         part: Region,
         sessions: &[(SessionId, ClientSession)],
     ) -> Result<Option<(Arc<Region>, PeerMeta)>, ApplyError> {
-        let own = find_peer_on(&part, self.store_id).copied();
+        let own = part.peer_on(self.store_id).copied();
         let own = own.unwrap_or_else(|| {
             panic!(
                 "region {}: split on store {}, which has no peer of it",

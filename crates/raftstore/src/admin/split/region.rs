@@ -19,7 +19,7 @@ use strata_proto::metapb::{Peer, Region, RegionEpoch};
 use strata_proto::raft_cmdpb::{BatchSplitRequest, SplitRequest};
 
 use crate::error::{Error, InvalidRequest, SplitError};
-use crate::local_regions::{SYSTEM_REGION_ID, is_joint};
+use crate::local_regions::SYSTEM_REGION_ID;
 use crate::options::StoreOptions;
 
 /// Maximum number of split keys in one split.
@@ -118,7 +118,7 @@ fn check_split(region: &Region, keys: &[Bytes]) -> Result<(), SplitError> {
     if region.id == SYSTEM_REGION_ID {
         return Err(SplitError::SystemRegion);
     }
-    if is_joint(region) {
+    if region.is_joint() {
         return Err(SplitError::Joint);
     }
     check_split_keys(keys)?;

@@ -38,7 +38,6 @@ use strata_storage::snapshot::{MetaError, SnapshotError, begin_install, check_in
 use strata_storage::{Engine, write_region_state};
 
 use crate::admin::merge::leftover::tombstone_of_source;
-use crate::local_regions::{find_peer, find_peer_on};
 use crate::message::apply::ApplyTask;
 use crate::message::store::StoreRequest;
 use crate::peer::Peer;
@@ -127,7 +126,7 @@ impl<E: Engine> Peer<E> {
         let region = meta.region.as_ref().ok_or(MetaError::Region)?;
         // The snapshot must list this peer on this store, because startup finds the peer by its
         // store ID.
-        let own = find_peer_on(region, self.peer.store_id);
+        let own = region.peer_on(self.peer.store_id);
         if own.is_none_or(|own| own.id != self.peer.id) {
             // The snapshot was generated before this peer joined the region.
             return Err(SnapshotError::NoSuchRegion {
@@ -212,7 +211,7 @@ impl<E: Engine> Peer<E> {
             merge: Box::new(merge),
             batch: begun.kv,
         });
-        let own_peer = find_peer(&region, self.peer.id);
+        let own_peer = region.peer(self.peer.id);
         self.peer = own_peer.expect("a snapshot that was checked names this peer");
         let same_range = self.region.range_version() == region.range_version();
         self.region = region;

@@ -28,7 +28,7 @@ use strata_storage::snapshot::{
 };
 use strata_storage::supersedes;
 
-use crate::local_regions::{LocalRegions, find_peer_on};
+use crate::local_regions::LocalRegions;
 
 /// The reservations of a store.
 pub(crate) struct Reservations<F: FileStore> {
@@ -128,7 +128,10 @@ pub(crate) fn check_offer(
     let region = meta.region.as_ref().ok_or(MetaError::Region)?;
     let region_id = region.id;
     let absent = SnapshotError::NoSuchRegion { region_id };
-    if find_peer_on(region, to_peer.store_id).is_none_or(|own| own.id != to_peer.id) {
+    if region
+        .peer_on(to_peer.store_id)
+        .is_none_or(|own| own.id != to_peer.id)
+    {
         return Err(absent);
     }
     let others = obstacles(local_regions, region);

@@ -11,7 +11,7 @@ use strata_storage::{Cf, EngineError, EnginePressure, Engines, keys};
 
 use super::Running;
 use crate::error::Error;
-use crate::local_regions::{LocalRegion, LocalRegions, find_peer};
+use crate::local_regions::{LocalRegion, LocalRegions};
 use crate::message::shard::{Notice, ShardEvent, shard_of};
 use crate::metrics::StoreMetrics;
 use crate::region::snapshot::reservation::check_offer;
@@ -153,7 +153,7 @@ fn state_of(entry: &LocalRegion) -> RegionState {
     let numbers = entry.view.numbers();
     RegionState {
         region: (*entry.region).clone(),
-        leader: find_peer(&entry.region, numbers.leader),
+        leader: entry.region.peer(numbers.leader),
         term: numbers.term,
         first_index: numbers.first,
         truncated_index: numbers.truncated,

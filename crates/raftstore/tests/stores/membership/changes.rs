@@ -16,7 +16,7 @@ fn simple_conf_change_is_persisted_published_and_reported() {
         &[change(AddLearner, peer.id, other)],
     );
     assert_eq!(conf_ver(&region), before + 1);
-    assert_eq!(find_peer_on(&region, other).unwrap().role(), Learner);
+    assert_eq!(region.peer_on(other).unwrap().role(), Learner);
     cluster.run(Duration::from_millis(300));
     for id in 1..=3 {
         assert_eq!(region_on(&cluster, id, region_id).as_ref(), Some(&region));
@@ -98,7 +98,7 @@ fn queued_conf_change_is_refused_if_the_epoch_has_changed() {
         "{added:?}"
     );
     let region = region_on(&cluster, leader, region_id).unwrap();
-    assert_eq!(find_peer_on(&region, other), None);
+    assert_eq!(region.peer_on(other), None);
 }
 
 #[test]
@@ -187,7 +187,7 @@ fn next_leader_completes_a_joint_conf_change() {
     cluster.run(Duration::from_millis(300));
     assert!(response.try_recv().is_err());
     let joint = region_on(&cluster, promoted, region_id).unwrap();
-    let role = |region: &Region, store| find_peer_on(region, store).unwrap().role();
+    let role = |region: &Region, store| region.peer_on(store).unwrap().role();
     assert_eq!(role(&joint, leader), Voter);
     assert_eq!(role(&joint, promoted), IncomingVoter);
     assert_eq!(role(&joint, demoted), DemotingVoter);
@@ -259,11 +259,11 @@ fn joint_conf_change_needs_both_majorities() {
         other => panic!("{other:?}"),
     }
     let region = region_on(&cluster, leader, region_id).unwrap();
-    assert_eq!(find_peer_on(&region, third).unwrap().role(), DemotingVoter);
+    assert_eq!(region.peer_on(third).unwrap().role(), DemotingVoter);
     cluster.no_entries_to.clear();
     cluster.until("the joint membership is left", |cluster| {
         let region = region_on(cluster, leader, region_id).unwrap();
-        find_peer_on(&region, third).unwrap().role() == Learner
+        region.peer_on(third).unwrap().role() == Learner
     });
 }
 
@@ -282,14 +282,14 @@ fn joint_conf_change_demotes_and_then_removes_the_leader() {
         change(AddLearner, own, leader),
     ];
     let joint = changed(&mut cluster, region_id, &changes);
-    assert_eq!(find_peer_on(&joint, leader).unwrap().role(), DemotingVoter);
+    assert_eq!(joint.peer_on(leader).unwrap().role(), DemotingVoter);
     cluster.until("another one leads", |cluster| {
         cluster.leader(region_id).is_some_and(|id| id != leader)
     });
     let next = cluster.leader(region_id).unwrap();
     assert!([other, third].contains(&next));
     let region = region_on(&cluster, next, region_id).unwrap();
-    assert_eq!(find_peer_on(&region, leader).unwrap().role(), Learner);
+    assert_eq!(region.peer_on(leader).unwrap().role(), Learner);
 
     let region = changed(&mut cluster, region_id, &[change(Remove, own, leader)]);
     assert_eq!(region.peers.len(), 2);
@@ -386,6 +386,6 @@ fn crash_rule_unwritten_region_change_comes_again() {
     cluster.start(leader, engines);
     cluster.until("the change is applied", |cluster| {
         let region = region_on(cluster, leader, region_id).unwrap();
-        find_peer_on(&region, other).unwrap().role() == Learner
+        region.peer_on(other).unwrap().role() == Learner
     });
 }

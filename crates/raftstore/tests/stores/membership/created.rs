@@ -62,7 +62,7 @@ fn peer_created_by_message_serves_nothing_before_its_snapshot() {
         has_peer(&cluster, spare, region.id),
         "the first heartbeat creates the peer"
     );
-    let new = *find_peer_on(&changed, spare).unwrap();
+    let new = *changed.peer_on(spare).unwrap();
     let local_regions = cluster.nodes[&spare].core.local_regions().load();
     assert!(local_regions.get(region.id).is_none(), "it serves nothing");
     assert_eq!(local_regions.creating[&region.id].id, new.id);
@@ -87,7 +87,7 @@ fn only_a_valid_first_message_creates_a_peer() {
     let mut cluster = cluster(4);
     let (region, spare) = region_and_spare_store(&cluster);
     let leader = cluster.leader(region.id).unwrap();
-    let from = *find_peer_on(&region, leader).unwrap();
+    let from = *region.peer_on(leader).unwrap();
     let to = metapb::Peer {
         id: 777_777,
         store_id: spare,
@@ -218,7 +218,7 @@ fn crash_rule_uncreated_child_region_keeps_its_vote() {
 
     // Once the parent is destroyed, the buffered messages create the child peer, which must
     // remember its earlier vote.
-    let own = *find_peer_on(&parent, id).unwrap();
+    let own = *parent.peer_on(id).unwrap();
     cluster.event(id, StoreEvent::Message(tombstone_message(&parent, own, 99)));
     assert!(is_gone(&cluster, id, parent_id));
     assert!(has_peer(&cluster, id, child.id), "the range is free");
@@ -259,7 +259,7 @@ fn buffered_messages_for_a_split_child_expire() {
     cluster.event(2, StoreEvent::Message(ask));
     cluster.run(Duration::from_secs(11));
     cluster.cut.insert(2);
-    let own = *find_peer_on(&parent, 2).unwrap();
+    let own = *parent.peer_on(2).unwrap();
     cluster.event(2, StoreEvent::Message(tombstone_message(&parent, own, 99)));
     assert!(is_gone(&cluster, 2, parent_id));
     assert!(!has_peer(&cluster, 2, child.id));

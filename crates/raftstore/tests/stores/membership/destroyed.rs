@@ -18,7 +18,7 @@ fn destroyed_peer_leaves_a_tombstone() {
     let (state, tombstone) = stored_region(&cluster, other, region_id);
     assert_eq!(state, PeerState::Tombstone);
     assert_eq!(tombstone.region_epoch, region.region_epoch);
-    assert_eq!(find_peer_on(&tombstone, other).unwrap().id, peer.id);
+    assert_eq!(tombstone.peer_on(other).unwrap().id, peer.id);
     // Writes still succeed.
     written(cluster.put("b", "2"));
     assert_eq!(cluster.leader(region_id), Some(leader));
@@ -93,7 +93,7 @@ fn peer_is_destroyed_only_after_its_snapshot_is_installed() {
         let state = read_region_state(kv, region.id).unwrap();
         state.is_some_and(|state| state.state() == PeerState::Applying)
     });
-    let own = *find_peer_on(&region, spare).unwrap();
+    let own = *region.peer_on(spare).unwrap();
     let removal = tombstone_message(&region, own, conf_ver(&region) + 1);
     cluster.cut.insert(spare);
     cluster.event(spare, StoreEvent::Message(removal));

@@ -8,7 +8,7 @@ use strata_proto::metapb::{self, PeerRole, Region, RegionEpoch};
 use strata_proto::raft_serverpb::{PeerState, RaftLocalState, RaftMessage};
 use strata_raftstore::{
     CommandOutcome, Error, InvalidRequest, JobDone, PeerChange, PeerChangeError, PeerChangeKind,
-    RegionResponse, RequestBody, StoreEvent, StoreOptions, find_peer_on,
+    RegionResponse, RequestBody, StoreEvent, StoreOptions,
 };
 use strata_storage::{
     Cf, Durability, Engine, ReadView, WriteBatch, keys, read_apply_state, read_raft_state,
@@ -95,7 +95,7 @@ fn has_peer(cluster: &Cluster, id: u64, region_id: u64) -> bool {
 
 fn peer_on(cluster: &Cluster, region_id: u64, store_id: u64) -> metapb::Peer {
     let region = cluster.regions.iter().find(|region| region.id == region_id);
-    *find_peer_on(region.unwrap(), store_id).unwrap()
+    *region.unwrap().peer_on(store_id).unwrap()
 }
 
 /// Returns a region ID, the store of its leader, and the stores of its two followers.
@@ -145,7 +145,7 @@ fn tombstone_message(region: &Region, to: metapb::Peer, conf_ver: u64) -> RaftMe
 
 /// Builds a leader's first heartbeat to a peer.
 fn heartbeat(region: &Region, leader: u64, to: metapb::Peer, conf_ver: u64) -> RaftMessage {
-    let from = *find_peer_on(region, leader).unwrap();
+    let from = *region.peer_on(leader).unwrap();
     first_message(
         region,
         (from, to),
@@ -211,7 +211,7 @@ fn region_and_spare_store(cluster: &Cluster) -> (Region, u64) {
     let region_id = cluster.region_of(b"a");
     let leader = cluster.leader(region_id).unwrap();
     let region = region_on(cluster, leader, region_id).unwrap();
-    let spare = (1..=4).find(|id| find_peer_on(&region, *id).is_none());
+    let spare = (1..=4).find(|id| region.peer_on(*id).is_none());
     (region, spare.unwrap())
 }
 

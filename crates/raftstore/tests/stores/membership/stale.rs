@@ -33,7 +33,7 @@ fn stale_peer_is_garbage_collected_after_querying_the_other_peers() {
     // The store's peers of other regions also had no leader. They are still members of their
     // regions, so they must not be destroyed.
     for region in cluster.regions.clone() {
-        let stays = region.id != region_id && find_peer_on(&region, other).is_some();
+        let stays = region.id != region_id && region.peer_on(other).is_some();
         assert!(!stays || has_peer(&cluster, other, region.id), "{region:?}");
     }
     written(cluster.put("a", "1"));
@@ -109,7 +109,7 @@ fn tombstone_with_no_member_list_does_not_remove_a_lagging_peer() {
     );
     cluster.run(Duration::from_millis(400));
     assert!(has_peer(&cluster, spare, region.id));
-    let gone = *find_peer_on(&with_learner, spare).unwrap();
+    let gone = *with_learner.peer_on(spare).unwrap();
     changed(&mut cluster, region.id, &[change(Remove, gone.id, spare)]);
     cluster.until("the new peer is destroyed", |cluster| {
         is_gone(cluster, spare, region.id)

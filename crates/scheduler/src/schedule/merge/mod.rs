@@ -19,7 +19,6 @@ use std::time::Duration;
 
 use strata_proto::pdpb::RegionHeartbeatRequest;
 use strata_proto::stratapb::{OperatorStatus, RegionStep};
-use strata_raftstore::is_joint;
 
 use super::operator::{Plan, Progress, Reason};
 use super::policy::repair;
@@ -226,7 +225,7 @@ impl<'a> Pair<'a> {
     /// Returns whether the regions' reports are current, and all their replicas are up to date.
     fn is_healthy(&self, view: &View) -> bool {
         let is_settled = |region: &RegionView| {
-            region.is_current && !is_joint(region.region) && region.pending.is_empty()
+            region.is_current && !region.region.is_joint() && region.pending.is_empty()
         };
         self.both().into_iter().all(is_settled) && self.stores().all(|id| view.store(id).is_live)
     }

@@ -11,7 +11,7 @@ use crate::common::peers::{change_peers, region_at_leader, replace_for, settle, 
 use crate::common::{SECOND, leader_at, move_leader, ms, seeds_or, started, stored};
 use crate::runners::{run_region_changes, use_short_logs};
 use strata_proto::metapb::{Peer, PeerRole};
-use strata_raftstore::{PeerChange, PeerChangeKind, StoreOptions, find_peer_on};
+use strata_raftstore::{PeerChange, PeerChangeKind, StoreOptions};
 use strata_sim::{Cluster, FaultKind, Scenario};
 
 /// The default seeds.
@@ -164,7 +164,7 @@ fn change(cluster: &mut Cluster, kind: PeerChangeKind, peer: Peer) {
 
 fn peer_on(cluster: &Cluster, store: u64) -> Option<Peer> {
     let region = cluster.current_region(cluster.region_of(b"k").id);
-    find_peer_on(&region, store).copied()
+    region.peer_on(store).copied()
 }
 
 /// A member is removed, and a new member is added on the same store. That store must hold the

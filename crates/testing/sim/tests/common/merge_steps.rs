@@ -7,8 +7,7 @@ use strata_proto::raft_serverpb::{PeerState, RegionLocalState};
 use strata_proto::stratapb::merge_command::Step;
 use strata_proto::stratapb::{MergeAttempt, MergeCommand, MergeStatus};
 use strata_raftstore::{
-    PeerChange, PeerChangeKind, RegionResponse, RequestBody, find_peer_on, merged_message,
-    split_ids,
+    PeerChange, PeerChangeKind, RegionResponse, RequestBody, merged_message, split_ids,
 };
 use strata_sim::{
     AttemptResult, CallOptions, Cluster, ClusterOptions, Envelope, FilterAction, FilterId,
@@ -229,7 +228,7 @@ impl Pair {
     /// Removes the target's peer from store 3, or adds a new one there.
     pub fn change_target_on_store_3(&mut self, kind: PeerChangeKind) {
         let region = self.cluster.current_region(self.target);
-        let peer = find_peer_on(&region, 3).copied();
+        let peer = region.peer_on(3).copied();
         let peer = peer.unwrap_or_else(|| strata_proto::metapb::Peer {
             id: self.cluster.take_peer_id(),
             store_id: 3,

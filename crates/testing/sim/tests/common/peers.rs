@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use strata_proto::metapb::{Peer, PeerRole, Region};
-use strata_raftstore::{PeerChange, PeerChangeKind, RegionResponse, RequestBody, find_peer_on};
+use strata_raftstore::{PeerChange, PeerChangeKind, RegionResponse, RequestBody};
 use strata_sim::{AttemptResult, CallOptions, Cluster};
 
 use super::{SECOND, ms};
@@ -68,7 +68,7 @@ pub fn fill_up(region: &Region, stores: &[u64], new_id: u64) -> Option<Vec<PeerC
     }
     let store_id = *stores
         .iter()
-        .find(|store| find_peer_on(region, **store).is_none())?;
+        .find(|store| region.peer_on(**store).is_none())?;
     let peer = Peer {
         id: new_id,
         store_id,
