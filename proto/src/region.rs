@@ -29,6 +29,30 @@ impl Region {
         self.peers.iter().find(|peer| peer.store_id == store_id)
     }
 
+    /// Iterates over the stores of all peers.
+    pub fn stores(&self) -> impl Iterator<Item = u64> {
+        self.peers.iter().map(|peer| peer.store_id)
+    }
+
+    /// Iterates over the peers that vote. In a joint membership, these are the old and the new voters.
+    pub fn voters(&self) -> impl Iterator<Item = &Peer> + Clone {
+        self.peers
+            .iter()
+            .filter(|peer| peer.role() != PeerRole::Learner)
+    }
+
+    /// Iterates over the stores of the [`voters`](Self::voters).
+    pub fn voter_stores(&self) -> impl Iterator<Item = u64> + Clone {
+        self.voters().map(|peer| peer.store_id)
+    }
+
+    /// Iterates over the voters that are neither incoming nor being demoted.
+    pub fn settled_voters(&self) -> impl Iterator<Item = &Peer> + Clone {
+        self.peers
+            .iter()
+            .filter(|peer| peer.role() == PeerRole::Voter)
+    }
+
     /// Returns whether the region has a joint membership.
     #[must_use]
     pub fn is_joint(&self) -> bool {

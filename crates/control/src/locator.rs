@@ -15,7 +15,6 @@ use event_listener::Event;
 use futures::future::{Either, select};
 use parking_lot::Mutex;
 use slog::info;
-use strata_proto::metapb::PeerRole;
 use strata_proto::pdpb::GetStoreRequest;
 use strata_raftstore::SYSTEM_REGION_ID;
 use strata_scheduler::Relapses;
@@ -340,8 +339,10 @@ impl Locator {
             return false;
         };
         let reachable = self.context.health.reachable();
-        let mut peers = system.region.peers.iter();
-        peers.any(|peer| peer.role() != PeerRole::Learner && reachable.contains_key(&peer.store_id))
+        system
+            .region
+            .voter_stores()
+            .any(|id| reachable.contains_key(&id))
     }
 
     /// Loads the scheduler's state when this store becomes leader, and drops it when the term ends.

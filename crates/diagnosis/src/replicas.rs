@@ -10,9 +10,8 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use strata_control::Control;
-use strata_proto::metapb::PeerRole;
 use strata_proto::stratapb::{Connectivity, LaggingReplica, ReplicaGroup};
-use strata_raftstore::{LocalRegion, LocalRegions, RegionsStamp, SYSTEM_REGION_ID};
+use strata_raftstore::{LocalRegions, RegionsStamp, SYSTEM_REGION_ID};
 
 use crate::findings::{REGIONS_NAMED, merge_groups};
 
@@ -55,7 +54,7 @@ impl Replicas {
         for entry in regions.iter() {
             let region_id = entry.region.id;
             key.0.clear();
-            key.0.extend(voters(entry));
+            key.0.extend(entry.region.voter_stores());
             key.1 = entry.leader().map_or(0, |leader| leader.store_id);
             if !groups.contains_key(&key) {
                 groups.insert(key.clone(), ReplicaGroup::default());
@@ -170,12 +169,6 @@ impl ReplicaCounter {
             None => self.current(regions),
         }
     }
-}
-
-fn voters(entry: &LocalRegion) -> impl Iterator<Item = u64> {
-    let peers = entry.region.peers.iter();
-    let voters = peers.filter(|peer| peer.role() != PeerRole::Learner);
-    voters.map(|peer| peer.store_id)
 }
 
 #[cfg(test)]

@@ -12,7 +12,6 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use slog::error;
-use strata_proto::metapb::PeerRole;
 use strata_proto::stratapb::checksum_replica_request::Step;
 use strata_proto::stratapb::{
     ChecksumReplicaRequest, Comparison, Mismatch, ReplicaChecksum, VerifyRegionRequest,
@@ -94,8 +93,7 @@ impl Leader {
             ..Comparison::default()
         };
         let (begun, time) = (&comparison, context.host.time_until(deadline) / 2);
-        let voters = (region.peers.iter()).filter(|peer| peer.role() == PeerRole::Voter);
-        let voters = Vec::from_iter(voters.map(|peer| peer.store_id));
+        let voters = Vec::from_iter(region.settled_voters().map(|peer| peer.store_id));
         let prepared = voters.into_iter().map(|store_id| async move {
             let result = self.step(begun, store_id, Step::Prepare(true), time).await;
             ReplicaChecksum {

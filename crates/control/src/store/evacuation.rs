@@ -17,7 +17,6 @@ use std::time::Duration;
 use futures::{StreamExt, stream};
 use slog::{debug, info};
 use strata_planted_faults::planted;
-use strata_proto::metapb::PeerRole;
 use strata_raftstore::{LocalRegion, Request, RequestBody, RequestHeader, SYSTEM_REGION_ID};
 use strata_scheduler::{is_near, spread_leaders};
 
@@ -66,8 +65,7 @@ fn led_regions(context: &Context) -> Vec<Arc<LocalRegion>> {
 
 /// Iterates over the stores of a region's voters.
 pub(super) fn voters(local: &LocalRegion) -> impl Iterator<Item = u64> {
-    let voters = (local.region.peers.iter()).filter(|peer| peer.role() == PeerRole::Voter);
-    voters.map(|peer| peer.store_id)
+    local.region.settled_voters().map(|peer| peer.store_id)
 }
 
 /// Returns the other stores that are serving.

@@ -116,7 +116,7 @@ impl Observer {
     #[must_use]
     pub fn new(own_id: u64, now: Duration, layout: &[Region]) -> Self {
         let layout = merge_groups(layout.iter().map(|region| ReplicaGroup {
-            voters: region.peers.iter().map(|peer| peer.store_id).collect(),
+            voters: region.stores().collect(),
             leader: 0,
             regions: 1,
             region_ids: vec![region.id],

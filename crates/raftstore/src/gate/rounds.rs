@@ -27,7 +27,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use strata_planted_faults::planted;
-use strata_proto::metapb::{Peer, PeerRole, Region};
+use strata_proto::metapb::{Peer, Region};
 use strata_proto::raft_serverpb::{RaftMessage, ReadRound, VoterTerm};
 
 use crate::local_regions::{LocalRegion, LocalRegions, voter_sets};
@@ -328,10 +328,7 @@ pub(super) fn has_majority(region: &Region, counts: impl Fn(u64) -> bool) -> boo
 }
 
 fn other_voters(region: &Region, own: u64) -> impl Iterator<Item = u64> {
-    let voters = (region.peers.iter()).filter(|peer| peer.role() != PeerRole::Learner);
-    voters
-        .map(|peer| peer.store_id)
-        .filter(move |id| *id != own)
+    region.voter_stores().filter(move |id| *id != own)
 }
 
 fn envelope(from: u64, to: u64, round: ReadRound) -> RaftMessage {

@@ -13,7 +13,6 @@
 use std::time::Duration;
 
 use strata_proto::eraftpb::MessageType;
-use strata_proto::metapb::PeerRole;
 use strata_storage::Engine;
 
 use crate::containment::Containment;
@@ -86,9 +85,8 @@ impl<E: Engine> Peer<E> {
             return;
         };
         if leads && self.transfer.is_none() && halt.next_transfer_at <= now {
-            let others = self.region.peers.iter();
-            let others = others.filter(|p| p.role() == PeerRole::Voter && p.id != self.peer.id);
-            let others: Vec<_> = others.collect();
+            let voters = self.region.settled_voters();
+            let others: Vec<_> = voters.filter(|p| p.id != self.peer.id).collect();
             if let Some(index) = halt.transfers.checked_rem(others.len()) {
                 self.raft.transfer_leader(others[index].id);
             }

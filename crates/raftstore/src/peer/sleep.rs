@@ -26,7 +26,7 @@ use std::time::Duration;
 
 use strata_planted_faults::planted;
 use strata_proto::eraftpb::{Message, MessageType};
-use strata_proto::metapb::{self, PeerRole};
+use strata_proto::metapb;
 use strata_proto::raft_serverpb::{ExtraMessage, ExtraMessageType, RaftMessage};
 use strata_raft::{CAMPAIGN_TRANSFER, Progress, Role};
 use strata_storage::Engine;
@@ -184,8 +184,7 @@ impl<E: Engine> Peer<E> {
     /// Returns whether this peer is the voter that campaigns first. Giving one voter a head start
     /// avoids split votes.
     pub(crate) fn is_first_candidate(&self, liveness: &Liveness) -> bool {
-        let voters = (self.region.peers.iter()).filter(|peer| peer.role() == PeerRole::Voter);
-        let running = voters.filter(|peer| {
+        let running = self.region.settled_voters().filter(|peer| {
             peer.id == self.peer.id || peer.id != self.leader && liveness.is_on_time(peer.store_id)
         });
         // Hash the region ID, so that the first candidates of different regions are spread evenly
@@ -402,7 +401,7 @@ impl<E: Engine> Peer<E> {
 
     /// Returns whether a majority of the voters is on this store or on stores that are alive.
     pub(crate) fn reaches_majority(&self, liveness: &Liveness) -> bool {
-        let voters = (self.region.peers.iter()).filter(|peer| peer.role() == PeerRole::Voter);
+        let voters = self.region.settled_voters();
         let is_reached =
             |peer: &&metapb::Peer| peer.id == self.peer.id || liveness.is_alive(peer.store_id);
         voters.clone().filter(is_reached).count() * 2 > voters.count()

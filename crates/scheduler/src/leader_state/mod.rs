@@ -304,7 +304,7 @@ impl LeaderState {
         }
         let known = self.cluster.region(asked.id)?;
         let is_newer = known.region_epoch?.conf_ver > asked.region_epoch?.conf_ver;
-        (is_newer && known.peers.iter().all(|member| member.id != peer.id)).then_some(StalePeer {
+        (is_newer && known.peer(peer.id).is_none()).then_some(StalePeer {
             region_id: known.id,
             epoch: known.region_epoch,
             peer: Some(peer),

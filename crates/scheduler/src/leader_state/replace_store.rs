@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use strata_planted_faults::planted;
-use strata_proto::metapb::{NodeState, Peer, PeerRole, Region};
+use strata_proto::metapb::{NodeState, Peer, Region};
 use strata_proto::stratapb::{ReplaceStoreRequest, StoreList};
 
 use super::{ChangeRefused, LeaderState, REMOVED_STORES_MAX};
@@ -120,7 +120,7 @@ impl LeaderState {
         }
         let (mut unverified, mut largest_bytes) = (BTreeSet::new(), 0);
         let regions = self.cluster.system.iter().chain(self.directory().iter());
-        for region in regions.filter(|region| region.peers.iter().any(|peer| peer.store_id == id)) {
+        for region in regions.filter(|region| region.peer_on(id).is_some()) {
             let others = self.healthy_others(now, &list, region, id, &integrity);
             let others = others.and_then(|others| {
                 check_no_other_repair(&list, region, &predecessors).map(|()| others)
@@ -175,7 +175,7 @@ impl LeaderState {
             _ if pending.iter().any(|other| other.id == peer.id) => Some("lags".to_owned()),
             Integrity::Verified | Integrity::Unknown => None,
         };
-        let voters = (region.peers.iter()).filter(|peer| peer.role() != PeerRole::Learner);
+        let voters = region.voters();
         let (mut healthy, mut flaws) = (Vec::new(), String::new());
         for peer in voters.clone().filter(|peer| peer.store_id != damaged) {
             match flaw(peer) {
@@ -204,8 +204,7 @@ impl LeaderState {
     /// Returns a clause that says how a region with several damaged stores is repaired.
     fn advice(&self, now: Duration, region: &Region) -> &'static str {
         let is_damaged = |id: u64| self.cluster.files.damaged.contains(&id);
-        let voters = (region.peers.iter()).filter(|peer| peer.role() != PeerRole::Learner);
-        let voters = voters.map(|peer| peer.store_id);
+        let voters = region.voter_stores();
         let has_spare = self.stores().values().any(|store| {
             store.node_state() == NodeState::Serving
                 && !is_damaged(store.id)
@@ -227,8 +226,10 @@ impl LeaderState {
 /// are ignored.
 fn check_no_other_repair(list: &StoreList, region: &Region, own: &[u64]) -> Result<(), String> {
     let is_replaced = |id: &u64| find_record(list, *id).is_some_and(|(_, record)| record.replaced);
-    let mut stores = region.peers.iter().map(|peer| peer.store_id);
-    match stores.find(|id| is_replaced(id) && !own.contains(id)) {
+    match region
+        .stores()
+        .find(|id| is_replaced(id) && !own.contains(id))
+    {
         Some(id) => Err(format!("is still being rebuilt after damage on store {id}")),
         None => Ok(()),
     }

@@ -124,11 +124,7 @@ impl<'a> RegionView<'a> {
 
     /// Iterates over the stores of the region's voters.
     pub fn voters(&self) -> impl Iterator<Item = u64> + Clone + use<'a> {
-        self.region
-            .peers
-            .iter()
-            .filter(|peer| peer.role() != PeerRole::Learner)
-            .map(|peer| peer.store_id)
+        self.region.voter_stores()
     }
 
     /// Returns whether a store is among the [`voters`](Self::voters).

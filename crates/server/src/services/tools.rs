@@ -97,13 +97,9 @@ impl ToolService {
         // Pin the region, so that balancing does not move the leader back. Pin it before the
         // transfer, so that the scheduler knows of the pin when the new leader's first report
         // arrives.
-        let peers = store
+        if store
             .region_state(message.region_id)
-            .map(|state| state.region.peers);
-        if peers
-            .iter()
-            .flatten()
-            .any(|peer| peer.store_id == message.to_store_id)
+            .is_some_and(|state| state.region.peer_on(message.to_store_id).is_some())
         {
             self.control
                 .reports()

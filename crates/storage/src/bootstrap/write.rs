@@ -39,7 +39,7 @@ pub fn write_bootstrap<E: Engine>(
     let (start, end) = keys::all_region_raft_range();
     raft.delete_range(Cf::RaftLog, start, end);
     for region in regions {
-        if region.peers.iter().any(|p| p.store_id == ident.store_id) {
+        if region.peer_on(ident.store_id).is_some() {
             write_first_state(region, &mut raft, &mut kv);
         }
     }

@@ -53,8 +53,8 @@ impl SnapshotState {
         if let Phase::Generated(meta) = &self.phase {
             // If the snapshot was generated before the follower joined the region, the follower is
             // not in the snapshot's member list and would refuse the snapshot.
-            let members = meta.region.as_ref().map(|region| &region.peers);
-            let is_member = members.is_some_and(|peers| peers.iter().any(|peer| peer.id == to));
+            let region = meta.region.as_ref();
+            let is_member = region.is_some_and(|region| region.peer(to).is_some());
             if meta.index >= request_index && is_member {
                 return Ok(to_raft(meta));
             }

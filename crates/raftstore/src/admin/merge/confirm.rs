@@ -84,7 +84,7 @@ impl<E: Engine> Peer<E> {
             && let Ok(Confirmation { attempt }) = Confirmation::decode(extra_ctx.clone())
             && attempt.is_some_and(|attempt| merge.status.frozen == Some(attempt))
             && from != self.peer.id
-            && self.region.peers.iter().any(|peer| peer.id == from)
+            && self.region.peer(from).is_some()
         {
             merge.confirmed.insert(from);
         }

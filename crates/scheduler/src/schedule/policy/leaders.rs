@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use strata_proto::metapb::{PeerRole, Region};
+use strata_proto::metapb::Region;
 
 use super::is_worth_moving;
 use crate::schedule::operator::{Plan, Reason};
@@ -91,11 +91,8 @@ pub fn spread_leaders<'a>(
 ) -> Vec<(u64, Vec<u64>)> {
     let mut given = BTreeMap::<u64, usize>::new();
     let order = |region: &Region| {
-        let voters = region
-            .peers
-            .iter()
-            .filter(|peer| peer.role() == PeerRole::Voter);
-        let mut stores: Vec<u64> = voters
+        let mut stores: Vec<u64> = region
+            .settled_voters()
             .map(|peer| peer.store_id)
             .filter(|id| targets.contains(id))
             .collect();

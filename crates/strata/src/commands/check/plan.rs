@@ -81,7 +81,7 @@ impl Group {
 
     /// Returns the stores that had a replica of the region when the plan was created.
     pub fn stores(&self) -> impl Iterator<Item = u64> {
-        self.region.peers.iter().map(|peer| peer.store_id)
+        self.region.stores()
     }
 
     /// Returns the smallest range that contains the group's keys. It contains no other keys.

@@ -27,7 +27,7 @@ pub async fn run(
         tokio::time::sleep(PROGRESS_INTERVAL).await;
     }
     let region = admin.scheduler().region_by_id(id).await?.region;
-    let mut stores = Vec::from_iter(region.peers.iter().map(|peer| peer.store_id));
+    let mut stores = Vec::from_iter(region.stores());
     stores.sort_unstable();
     let json = json!({ "region_id": id, "stores": stores });
     output::print(global.format, &json, || {

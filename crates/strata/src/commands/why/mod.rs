@@ -257,8 +257,7 @@ async fn of_key(global: &Global, key: &[u8], args: &WhyArgs) -> Outcome {
 }
 
 fn stores(region: &RegionInfo) -> Vec<u64> {
-    let peers = region.region.peers.iter();
-    peers.map(|peer| peer.store_id).collect()
+    region.region.stores().collect()
 }
 
 /// Returns the median time of each write stage in milliseconds, in stage order.
