@@ -48,26 +48,13 @@ pub enum KvCommand {
     #[command(
         visible_alias = "set",
         override_usage = "strata kv put [OPTIONS] <KEY> <VALUE|-|--file FILE>",
-        group = ArgGroup::new("source").required(true).args(["value", "file"]),
         after_help = "Examples:
   strata kv put greeting hello
   date | strata kv put today -
   strata kv put picture --file picture.png
   strata kv put session abc --ttl 10m"
     )]
-    Put {
-        /// Key, as text (or hexadecimal with --hex).
-        key: String,
-        /// Value; `-` reads it verbatim from stdin.
-        #[arg(allow_negative_numbers = true)]
-        value: Option<String>,
-        /// Read the value verbatim from a file.
-        #[arg(long)]
-        file: Option<PathBuf>,
-        /// Time to live, in seconds or with a unit; 0 means no expiry.
-        #[arg(long, default_value_t = 0, value_parser = units::seconds(0..=u64::MAX))]
-        ttl: u64,
-    },
+    Put(PutArgs),
     /// Print the seconds until a key expires; exit with code 1 if it does not exist.
     #[command(after_help = "Examples:
   strata kv ttl session
@@ -172,4 +159,21 @@ For a lock, use `strata lock`."
     Import(ImportArgs),
     /// Export key-value pairs to a JSON, TSV or CSV file.
     Export(ExportArgs),
+}
+
+// The arguments of `kv put` and `txn put`.
+#[derive(Debug, Args)]
+#[command(group = ArgGroup::new("source").required(true).args(["value", "file"]))]
+pub struct PutArgs {
+    /// Key, as text (or hexadecimal with --hex).
+    pub key: String,
+    /// Value; `-` reads it verbatim from stdin.
+    #[arg(allow_negative_numbers = true)]
+    pub value: Option<String>,
+    /// Read the value verbatim from a file.
+    #[arg(long)]
+    pub file: Option<PathBuf>,
+    /// Time to live, in seconds or with a unit; 0 means no expiry.
+    #[arg(long, default_value_t = 0, value_parser = units::seconds(0..=u64::MAX))]
+    pub ttl: u64,
 }

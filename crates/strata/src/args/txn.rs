@@ -1,12 +1,12 @@
 //! Arguments of `strata txn`.
 
 use super::access::keyspace_name;
+use super::kv::PutArgs;
 use super::time::{self, At, Moment};
 use super::{
     DeleteArgs, DeleteRangeArgs, ExportArgs, GetArgs, ImportArgs, ListArgs, Prefix, ScanArgs, units,
 };
-use clap::{ArgGroup, Args, Subcommand, ValueEnum};
-use std::path::PathBuf;
+use clap::{Args, Subcommand, ValueEnum};
 use std::time::Duration;
 use strata_server::config::Setting;
 
@@ -147,26 +147,13 @@ pub enum TxnCommand {
     #[command(
         visible_alias = "set",
         override_usage = "strata txn put [OPTIONS] <KEY> <VALUE|-|--file FILE>",
-        group = ArgGroup::new("source").required(true).args(["value", "file"]),
         after_help = "Examples:
   strata txn put greeting hello
   date | strata txn put today -
   strata txn put picture --file picture.png
   strata txn put login/7f3a ann --ttl 1h"
     )]
-    Put {
-        /// Key, as text (or hexadecimal with --hex).
-        key: String,
-        /// Value; `-` reads it verbatim from stdin.
-        #[arg(allow_negative_numbers = true)]
-        value: Option<String>,
-        /// Read the value verbatim from a file.
-        #[arg(long)]
-        file: Option<PathBuf>,
-        /// Time to live, in seconds or with a unit; 0 means no expiry.
-        #[arg(long, default_value_t = 0, value_parser = units::seconds(0..=u64::MAX))]
-        ttl: u64,
-    },
+    Put(PutArgs),
     /// Print the seconds until a key expires; exit with code 1 if it does not exist.
     #[command(after_help = "Examples:
   strata txn ttl login/7f3a

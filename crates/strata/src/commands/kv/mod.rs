@@ -46,17 +46,12 @@ pub async fn run(global: &Global, args: KvArgs) -> Outcome {
             connection.hint_if_absent(&key, printed).await
         }
         KvCommand::Ttl { key } => ttl(global, space, &text::key(global, &key, hex)?).await,
-        KvCommand::Put {
-            key,
-            value,
-            file,
-            ttl,
-        } => {
-            let key = text::key(global, &key, hex)?;
-            let value = read_value(global, value.as_deref(), file.as_deref(), hex)?;
+        KvCommand::Put(put) => {
+            let key = text::key(global, &put.key, hex)?;
+            let value = read_value(global, put.value.as_deref(), put.file.as_deref(), hex)?;
             clerk(global, space)
                 .await?
-                .put_with_ttl(&key, value, ttl)
+                .put_with_ttl(&key, value, put.ttl)
                 .await?;
             done(global)
         }

@@ -67,15 +67,10 @@ pub async fn run(global: &Global, args: TxnArgs) -> Outcome {
     let is_script = command.is_none();
     let operations = match command {
         None => read_script(hex)?,
-        Some(TxnCommand::Put {
-            key,
-            value,
-            file,
-            ttl,
-        }) => {
-            let key = parse_key(&key)?;
-            let value = kv::read_value(global, value.as_deref(), file.as_deref(), hex)?;
-            vec![Operation::Put(key, value, lasting(ttl))]
+        Some(TxnCommand::Put(put)) => {
+            let key = parse_key(&put.key)?;
+            let value = kv::read_value(global, put.value.as_deref(), put.file.as_deref(), hex)?;
+            vec![Operation::Put(key, value, lasting(put.ttl))]
         }
         Some(TxnCommand::Ttl { key }) => return ttl(global, space, parse_key(&key)?).await,
         Some(TxnCommand::Touch { key, ttl }) => {
