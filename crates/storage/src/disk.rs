@@ -63,7 +63,6 @@ impl DiskEngine {
         options: &EngineOptions,
         with: OpenWith,
     ) -> Result<Self, OpenError> {
-        options.validate()?;
         match kind {
             EngineKind::Kv => RocksEngine::open_with(kind, dir, options, with).map(Self::Kv),
             EngineKind::Raft if options.raft_engine == RaftEngineKind::RocksDb => {

@@ -83,8 +83,8 @@ pub use region_records::{
     read_raft_state, read_region_state, write_apply_state, write_raft_state, write_region_state,
 };
 pub use rocks::{
-    EngineOptions, OpenError, OptionsError, RaftEngineKind, RocksEngine, RocksSnapshot, StoredSize,
-    Table, VerifyError,
+    EngineOptions, OpenError, RaftEngineKind, RocksEngine, RocksSnapshot, StoredSize, Table,
+    VerifyError,
 };
 pub use shared_thread::{mark_shared_thread, may_block, on_shared_thread};
 pub use wal::{WalDamage, WalError};

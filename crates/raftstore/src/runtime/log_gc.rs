@@ -195,7 +195,6 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let settings = EngineOptions {
             kv_wal: false,
-            kv_atomic_flush: true,
             kv_memtable_bytes: MEMTABLE_BYTES,
             raft_engine,
             raft_memtable_bytes: 128 << 20,

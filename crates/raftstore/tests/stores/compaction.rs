@@ -278,7 +278,6 @@ fn crash_rule_atomic_flush_precedes_log_deletion() {
     let dir = tempfile::tempdir().unwrap();
     let settings = EngineOptions {
         kv_wal: false,
-        kv_atomic_flush: true,
         ..EngineOptions::default()
     };
     let kv = DiskEngine::open(EngineKind::Kv, dir.path(), &settings).unwrap();

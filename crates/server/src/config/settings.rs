@@ -129,10 +129,6 @@ pub fn engine_options(config: &Config) -> EngineOptions {
     let storage = &config.storage;
     EngineOptions {
         kv_wal: storage.data_log == Switch::On,
-        // Flush atomically, with or without a WAL. Without a WAL, a crash must leave all column
-        // families at the same point in time (rule `atomic-flush`). With a WAL, RocksDB can recover
-        // from a damaged WAL only if no column family has SST files newer than the damage.
-        kv_atomic_flush: true,
         block_cache_bytes: storage.block_cache_size.bytes(),
         kv_memtable_bytes: storage.write_buffer_size.bytes(),
         kv_memtables_bytes_max: storage.write_buffers_size_max.bytes(),

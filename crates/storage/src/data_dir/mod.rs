@@ -129,7 +129,6 @@ impl DataDir {
         options: &EngineOptions,
         expected: &ExpectedIdentity,
     ) -> Result<Self, DataDirError> {
-        options.validate().map_err(crate::rocks::OpenError::from)?;
         files::read_format(path)?;
         let ident_copy = files::read_ident(path)?;
         if let Some(ident) = &ident_copy {

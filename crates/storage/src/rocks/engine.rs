@@ -146,7 +146,6 @@ impl RocksEngine {
         with: OpenWith,
         purpose: Purpose,
     ) -> Result<Self, OpenError> {
-        options.validate()?;
         check_current(kind, dir)?;
         if kind == EngineKind::Kv {
             check_logs(dir)?;
@@ -219,7 +218,6 @@ impl RocksEngine {
         options: &EngineOptions,
         with: OpenWith,
     ) -> Result<Self, OpenError> {
-        options.validate()?;
         check_current(kind, dir)?;
         if kind == EngineKind::Kv {
             check_logs(dir)?;

@@ -58,8 +58,7 @@ fn number_of(stored: Option<impl AsRef<[u8]>>) -> u64 {
 }
 
 impl RocksEngine {
-    /// Flushes the memtables of all column families, atomically if atomic flush is enabled, and
-    /// waits for completion.
+    /// Flushes the memtables of all column families atomically, and waits for completion.
     ///
     /// # Errors
     /// `WriteFailed` and `Poisoned`, both fatal.

@@ -49,7 +49,7 @@ pub use engine::RocksEngine;
 pub(crate) use engine::{BATCH_NUMBER_KEY, OpenWith, Purpose};
 pub use opening::OpenError;
 pub(crate) use opening::{check_current, check_raft_dir};
-pub use options::{EngineOptions, OptionsError, RaftEngineKind};
+pub use options::{EngineOptions, RaftEngineKind};
 pub(crate) use put::put_value;
 pub use snapshot::RocksSnapshot;
 pub use stored_size::StoredSize;

@@ -13,7 +13,6 @@ use nix::errno::Errno;
 use nix::fcntl::{OFlag, open};
 use nix::sys::stat::Mode;
 
-use super::options::OptionsError;
 use crate::engine::EngineKind;
 use crate::raft_log::{self, DiskDir, LogDamage, RecoveryError, read_marker};
 use crate::wal::{self, WalDamage};
@@ -21,9 +20,6 @@ use crate::wal::{self, WalDamage};
 /// Why an engine could not be opened.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OpenError {
-    /// The settings could lose data.
-    #[error(transparent)]
-    Options(#[from] OptionsError),
     /// A write-ahead log has corruption that a torn write cannot explain.
     #[error(
         "{engine} engine: damaged write-ahead log: {damage}; restore the file, or treat the node as lost (docs/operating.md)"

@@ -2,7 +2,7 @@
 //!
 //! * The Raft engine is either a log in fixed-size files ([`raft_log`](crate::raft_log)), or
 //!   RocksDB with one column family and a WAL that is always on ([`raft_db`](crate::raft_db)).
-//! * The data engine is RocksDB, whose column families are flushed atomically or share one WAL.
+//! * The data engine is RocksDB, whose column families are flushed atomically. A WAL is optional.
 //!   Writes that it loses in a crash are replayed from the Raft logs. If a lost write cannot be
 //!   replayed, the startup check detects that. Recovery of the data engine's WAL can therefore
 //!   safely stop at the first corrupt record.
@@ -82,16 +82,6 @@ const BOTTOMMOST_AGE: &str = "bottommost_file_compaction_delay=86400";
 /// could otherwise queue behind whole tables.
 const BOUNDED_WRITEBACK: &str = "strict_bytes_per_sync=true";
 
-/// Why engine settings are invalid.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum OptionsError {
-    /// Both the data engine's WAL and atomic flush are off, which violates rule `atomic-flush`. The
-    /// column families would be flushed independently, so a crash could leave the data inconsistent
-    /// with the apply state.
-    #[error("the data engine's write-ahead log may be off only with atomic flush")]
-    KvWalOffWithoutAtomicFlush,
-}
-
 /// The kind of a node's Raft engine. A data directory keeps the kind that it was created with.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum RaftEngineKind {
@@ -128,8 +118,6 @@ pub struct EngineOptions {
     /// Whether the data engine uses a write-ahead log. By default it does not: writes become
     /// durable only when flushed, and lost writes are replayed from the Raft logs.
     pub kv_wal: bool,
-    /// Whether the data engine flushes all column families atomically. Enabled by default.
-    pub kv_atomic_flush: bool,
     /// Size of the block cache.
     pub block_cache_bytes: usize,
     /// Size of one data engine memtable.
@@ -160,7 +148,6 @@ impl Default for EngineOptions {
     fn default() -> Self {
         Self {
             kv_wal: false,
-            kv_atomic_flush: true,
             block_cache_bytes: 64 * MIB,
             kv_memtable_bytes: 24 * MIB,
             kv_memtables_bytes_max: 128 * MIB,
@@ -177,17 +164,6 @@ impl Default for EngineOptions {
 }
 
 impl EngineOptions {
-    /// Refuses settings that could lose data.
-    ///
-    /// # Errors
-    /// If the data engine would have neither a WAL nor atomic flush (rule `atomic-flush`).
-    pub fn validate(&self) -> Result<(), OptionsError> {
-        if !self.kv_wal && !self.kv_atomic_flush {
-            return Err(OptionsError::KvWalOffWithoutAtomicFlush);
-        }
-        Ok(())
-    }
-
     /// Starts enough flush and compaction threads for both engines. RocksDB shares these threads
     /// among all databases of a process. With too few of them, a long compaction in the data engine
     /// could delay the Raft engine, and with it every write.
@@ -257,7 +233,11 @@ impl EngineOptions {
         match kind {
             EngineKind::Kv => {
                 page_cache::configure(&mut options);
-                options.set_atomic_flush(self.kv_atomic_flush);
+                // Flush atomically, with or without a WAL. Without a WAL, a crash must leave all
+                // column families at the same point in time (rule `atomic-flush`). With a WAL, RocksDB
+                // can recover from a damaged WAL only if no column family has SST files newer than
+                // the damage.
+                options.set_atomic_flush(true);
                 options.set_db_write_buffer_size(self.kv_memtables_bytes_max);
                 options.set_max_total_wal_size(4 * self.kv_memtable_bytes as u64);
             }

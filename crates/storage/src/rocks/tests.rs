@@ -59,7 +59,6 @@ impl RocksEngine {
 pub(super) fn options() -> EngineOptions {
     EngineOptions {
         kv_wal: true,
-        kv_atomic_flush: false,
         block_cache_bytes: 1 << 20,
         kv_memtable_bytes: 1 << 20,
         raft_engine: RaftEngineKind::Log,

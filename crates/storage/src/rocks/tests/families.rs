@@ -21,7 +21,6 @@ pub(crate) fn created_on_demand(directory: &Path) -> Vec<Cf> {
 fn without_wal() -> EngineOptions {
     EngineOptions {
         kv_wal: false,
-        kv_atomic_flush: true,
         ..options()
     }
 }

@@ -4,34 +4,11 @@ use bytes::Bytes;
 
 use super::image::copy;
 use super::*;
-use crate::rocks::OptionsError;
-use crate::{DataDir, DataDirError};
-
-#[test]
-fn crash_rule_kv_wal_off_is_refused_without_atomic_flush() {
-    let parent = tempfile::tempdir().unwrap();
-    let path = parent.path().join("data");
-    let settings = EngineOptions {
-        kv_wal: false,
-        ..options()
-    };
-    let refused = OptionsError::KvWalOffWithoutAtomicFlush;
-    assert_eq!(settings.validate(), Err(refused));
-    let opened = RocksEngine::open(&path, &settings);
-    assert_eq!(opened.unwrap_err(), OpenError::Options(refused));
-    let opened = DataDir::open(&path, &settings, &Default::default());
-    assert_eq!(
-        opened.unwrap_err(),
-        DataDirError::Engine(OpenError::Options(refused))
-    );
-    assert!(!path.exists(), "nothing is touched");
-}
 
 /// Returns settings for a data engine without a WAL.
 fn without_wal(kv_memtable_bytes: usize) -> EngineOptions {
     EngineOptions {
         kv_wal: false,
-        kv_atomic_flush: true,
         kv_memtable_bytes,
         ..options()
     }

@@ -13,7 +13,6 @@ fn options(wal: bool) -> EngineOptions {
         kv_memtable_bytes: 1 << 20,
         log_file_bytes: 1 << 20,
         kv_wal: wal,
-        kv_atomic_flush: !wal,
         ..EngineOptions::default()
     }
 }
