@@ -64,7 +64,7 @@ pub enum LockError {
     Txn(#[from] TxnError),
 }
 
-/// The result of [`TxnClient::lock_holder`].
+/// The result of [`TxnClient::lock_holder`](super::TxnClient::lock_holder).
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LockHolder {

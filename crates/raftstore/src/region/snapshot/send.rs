@@ -22,6 +22,7 @@
 
 use std::time::Duration;
 
+use strata_proto::metapb::Region;
 use strata_proto::raft_serverpb::RaftMessage;
 use strata_proto::stratapb::SnapshotMeta;
 use strata_raft::SnapshotStatus;
@@ -115,7 +116,7 @@ impl<E: Engine> Peer<E> {
         match result {
             Ok(meta) => {
                 context.metrics.snapshots_generated.increment();
-                let version = meta.region.as_ref().map(range_version);
+                let version = meta.region.as_ref().map(Region::range_version);
                 storage.end_generating(Some(*meta));
                 if version == Some(self.region.range_version()) {
                     self.snapshots.generated_at = Some(now);
