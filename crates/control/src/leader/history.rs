@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use futures::future::join;
 use strata_access::keyspace_ranges;
 use strata_proto::keyspacepb::{KeyspaceMeta, KeyspaceState};
 use strata_proto::stratapb::{
@@ -40,13 +39,9 @@ impl Leader {
         request: HistoryRequest,
         deadline: Duration,
     ) -> Result<HistoryResponse, CallError> {
-        // Every event of a watch waits for this call, so the two share one confirmation by a majority.
-        let (now, view) = join(self.timestamp(), self.read(deadline)).await;
-        let (now, mut view) = (now.map_err(CallError::Unavailable)?, view?);
-        // The timestamp may have begun an era, unless it was already reserved in the view.
-        if list_eras(&*view, ErasRequest::default())?.until_ms <= now.physical_ms() {
-            view = self.read(deadline).await?;
-        }
+        // The timestamp comes first, because it may begin an era.
+        let now = self.timestamp().await.map_err(CallError::Unavailable)?;
+        let view = self.read(deadline).await?;
         let mark_of = |timestamp| {
             let era_id = era_at(&*view, Timestamp(timestamp).physical_ms());
             era_id.map(|era_id| HistoryMark { timestamp, era_id })
