@@ -23,6 +23,8 @@ pub mod unary;
 /// scheduler knows one. Without the header, the scheduler names any live peer when the leader is
 /// unknown.
 pub const KNOWN_LEADER_ONLY: &str = "strata-known-leader-only";
+/// A gRPC trailer of a `BatchCommands` stream. It promises that no command without a response was executed.
+pub const REST_UNREAD: &str = "strata-rest-unread";
 /// Begins the `request_source` of a call that a node makes for a client of its HTTP API. The client's
 /// address follows.
 pub const HTTP_SOURCE: &str = "http:";

@@ -39,9 +39,11 @@ pub(crate) fn denial(status: &tonic::Status) -> Option<Error> {
     is_denied.then(|| Error::refused(status.message()))
 }
 
-/// Returns whether a call failed while connecting, so that the node never processed the request.
+/// Returns whether a call failed while connecting, or on the stream of a node that had stopped reading it.
+/// The node then never processed the request.
 pub(crate) fn was_never_sent(status: &tonic::Status) -> bool {
     causes(status).any(|error| error.is::<tonic::ConnectError>())
+        || status.metadata().contains_key(strata_proto::REST_UNREAD)
 }
 
 /// Returns whether HTTP/2 reset the stream or closed the connection. In that case the status code

@@ -8,6 +8,7 @@
 
 use crate::call::Call;
 use crate::environment::{Environment, Lost};
+use crate::rpc::was_never_sent;
 use futures::future::Either;
 use futures::stream::{BoxStream, Map, ReadyChunks, StreamExt, TryStreamExt};
 use parking_lot::Mutex;
@@ -65,7 +66,7 @@ enum State {
     Opening,
     Open {
         last_id: u64,
-        waiting: BTreeMap<u64, oneshot::Sender<Response>>,
+        waiting: BTreeMap<u64, oneshot::Sender<Result<Response, Status>>>,
         /// Dropping this sender ends [`receive`], which resets the stream.
         _reset: oneshot::Sender<()>,
     },
@@ -91,16 +92,17 @@ impl Drop for Closer {
     }
 }
 
-/// The response to a request on a stream. An error means that the request may have been executed,
-/// as with a unary call whose connection broke.
-pub(crate) struct Pending(oneshot::Receiver<Response>);
+/// The response to a request on a stream. An error means what it does for a unary call: unless the
+/// request [`was_never_sent`], it may have been executed.
+pub(crate) struct Pending(oneshot::Receiver<Result<Response, Status>>);
 
 impl Future for Pending {
     type Output = Result<Response, Status>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let response = Pin::new(&mut self.0).poll(context);
-        response.map_err(|_| Status::unavailable("the store did not report the outcome"))
+        let lost = |_| Err(Status::unavailable("the store did not report the outcome"));
+        response.map(|response| response.unwrap_or_else(lost))
     }
 }
 
@@ -241,7 +243,7 @@ fn message(chunk: Vec<Numbered>) -> BatchCommandsRequest {
 async fn receive(
     open: impl Future<Output = Result<Incoming, Status>>,
     state: Arc<Mutex<State>>,
-    _closer: Closer,
+    closer: Closer,
 ) {
     let Ok(incoming) = open.await else { return };
     let (_reset, was_reset) = oneshot::channel();
@@ -251,15 +253,27 @@ async fn receive(
         _reset,
     };
     let mut incoming = incoming.take_until(was_reset);
-    while let Some(Ok(message)) = incoming.next().await {
-        let State::Open { waiting, .. } = &mut *state.lock() else {
+    while let Some(received) = incoming.next().await {
+        let mut state = state.lock();
+        let State::Open { waiting, .. } = &mut *state else {
             break;
+        };
+        let message = match received {
+            Ok(message) => message,
+            // A graceful stop must not leave the outcome of writes unknown.
+            Err(status) if was_never_sent(&status) => {
+                for reply in std::mem::take(waiting).into_values() {
+                    drop(reply.send(Err(status.clone())));
+                }
+                return state.close_until(closer.1.now());
+            }
+            Err(_) => break,
         };
         for (id, response) in message.request_ids.iter().zip(message.responses) {
             // An empty response means that the store does not know the outcome. Dropping `reply`
             // reports that to the caller.
             if let (Some(reply), Some(response)) = (waiting.remove(id), response.cmd) {
-                drop(reply.send(response));
+                drop(reply.send(Ok(response)));
             }
         }
     }
@@ -269,7 +283,6 @@ async fn receive(
 mod tests {
     use super::*;
     use crate::rpc::is_final;
-    use crate::rpc::was_never_sent;
     use strata_proto::kvrpcpb::{GetRequest, GetResponse, RawPutRequest, ScanRequest};
     use strata_proto::tikvpb::batch_commands_response;
 

@@ -508,3 +508,13 @@ async fn batch_cancels_parked_commands_when_its_stream_ends() {
     drop(kept);
     served.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stopping_node_says_that_it_has_not_read_the_rest_of_a_stream() {
+    let served = TestNode::start().await;
+    let mut batch = Batch::open(served.channel().await).await;
+    let ended = async move { batch.end().await };
+    let (status, ()) = tokio::join!(ended, served.stop());
+    assert_eq!(status.code(), Code::Unavailable);
+    assert!(status.metadata().contains_key(strata_proto::REST_UNREAD));
+}

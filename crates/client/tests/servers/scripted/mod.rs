@@ -49,6 +49,8 @@ struct State {
     requests: usize,
     /// How many of the requests arrived on a stream.
     batched: usize,
+    /// Whether streams end at their next command, without executing it.
+    is_stopping: bool,
     /// Maximum bytes of keys and values in a response with more than one pair.
     response_bytes_max: Option<usize>,
     lookups: usize,
@@ -329,9 +331,20 @@ impl Tikv for Scripted {
             let message = message.unwrap_or_default();
             stream::iter(message.request_ids.into_iter().zip(message.requests))
         });
-        let responses = commands
-            .map(move |(id, request)| server.clone().execute_batched(id, request.cmd.unwrap()));
-        ok(Box::pin(responses.buffer_unordered(usize::MAX).map(Ok)))
+        let responses = commands.map(move |(id, request)| {
+            let server = server.clone();
+            async move {
+                if server.state.lock().unwrap().is_stopping {
+                    let mut status = Status::unavailable("the node is stopping");
+                    status
+                        .metadata_mut()
+                        .insert(strata_proto::REST_UNREAD, 1.into());
+                    return Err(status);
+                }
+                Ok(server.execute_batched(id, request.cmd.unwrap()).await)
+            }
+        });
+        ok(Box::pin(responses.buffer_unordered(usize::MAX)))
     }
 
     async fn raw_get(

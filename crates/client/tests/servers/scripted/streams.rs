@@ -173,3 +173,13 @@ async fn write_whose_response_is_lost_on_a_stream_has_an_unknown_outcome() {
     assert!(take_batched(&server) > 0);
     assert_eq!(server.state.lock().unwrap().pairs.len(), CALLS);
 }
+
+#[tokio::test(start_paused = true)]
+async fn write_that_a_stopping_node_has_not_read_is_sent_again() {
+    crate::clock::drive();
+    let server = Scripted::start().await;
+    let client = busy_client(&server, false).await;
+    server.state.lock().unwrap().is_stopping = true;
+    assert_eq!(put_all(&client).await, vec![Ok(()); CALLS]);
+    assert_eq!(server.state.lock().unwrap().pairs.len(), CALLS);
+}

@@ -40,10 +40,10 @@ use std::time::{Duration, Instant};
 use futures::{FutureExt, Stream};
 use prost::Message;
 use strata_proto::codec::COMMANDS_MAX;
-use strata_proto::kvrpcpb;
 use strata_proto::tikvpb::batch_commands_request::request::Cmd as Request;
 use strata_proto::tikvpb::batch_commands_response::response::Cmd as Response;
 use strata_proto::tikvpb::{BatchCommandsRequest, BatchCommandsResponse, batch_commands_response};
+use strata_proto::{REST_UNREAD, kvrpcpb};
 use strata_raftstore::RequestToken;
 use strata_txn::{call_name, context_of};
 use tokio::task::{AbortHandle, JoinHandle, yield_now};
@@ -587,7 +587,9 @@ where
             match this.closing {
                 Some(Closing::ClientDone) if this.commands.is_empty() => return Poll::Ready(None),
                 Some(Closing::Stopping) if this.commands.is_empty() => {
-                    return this.end(Status::unavailable("the node is stopping"));
+                    let mut status = Status::unavailable("the node is stopping");
+                    status.metadata_mut().insert(REST_UNREAD, 1.into());
+                    return this.end(status);
                 }
                 _ if taken || (was_paced && this.unstarted.is_empty()) => {}
                 _ => return Poll::Pending,
