@@ -72,7 +72,7 @@ async fn salvage_without_blob_files_loses_only_the_keys_with_large_values() {
     for number in 0..40 {
         let key = Bytes::from(format!("key{number:02}"));
         // Values of the second size are too long for a write record, but too short for a blob.
-        let value = Bytes::from(random_bytes(number, [10, 1000, 8000][number as usize % 3]));
+        let value = random_bytes(number, [10, 1000, 8000][number as usize % 3]);
         commit(&v1, &key, value.clone()).await;
         eventually("a put", || raw.put(&key, value.clone())).await;
         small.extend((value.len() < 8000).then_some((key, value)));
