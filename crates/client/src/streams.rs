@@ -8,7 +8,6 @@
 
 use crate::call::Call;
 use crate::environment::{Environment, Lost};
-use crate::rpc::was_never_sent;
 use futures::future::Either;
 use futures::stream::{BoxStream, Map, ReadyChunks, StreamExt, TryStreamExt};
 use parking_lot::Mutex;
@@ -17,6 +16,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
+use strata_proto::REST_UNREAD;
 use strata_proto::tikvpb::{BatchCommandsRequest, BatchCommandsResponse, batch_commands_request};
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
@@ -93,7 +93,7 @@ impl Drop for Closer {
 }
 
 /// The response to a request on a stream. An error means what it does for a unary call: unless the
-/// request [`was_never_sent`], it may have been executed.
+/// request [was never sent](crate::rpc::was_never_sent), it may have been executed.
 pub(crate) struct Pending(oneshot::Receiver<Result<Response, Status>>);
 
 impl Future for Pending {
@@ -261,7 +261,7 @@ async fn receive(
         let message = match received {
             Ok(message) => message,
             // A graceful stop must not leave the outcome of writes unknown.
-            Err(status) if was_never_sent(&status) => {
+            Err(status) if status.metadata().contains_key(REST_UNREAD) => {
                 for reply in std::mem::take(waiting).into_values() {
                     drop(reply.send(Err(status.clone())));
                 }
@@ -282,7 +282,7 @@ async fn receive(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::rpc::is_final;
+    use crate::rpc::{is_final, was_never_sent};
     use strata_proto::kvrpcpb::{GetRequest, GetResponse, RawPutRequest, ScanRequest};
     use strata_proto::tikvpb::batch_commands_response;
 
