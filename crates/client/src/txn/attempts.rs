@@ -16,6 +16,9 @@ use strata_proto::kvrpcpb;
 
 /// Size limit of a batch, in bytes of keys and values.
 const BATCH_BYTES: usize = 16 << 10;
+/// Maximum number of keys in a batch. For a write of more keys, a store latches the whole region, so
+/// the batches would wait for each other.
+const BATCH_KEYS_MAX: usize = 1024;
 /// Maximum number of batches of one operation that are in flight at a time.
 const BATCHES_IN_FLIGHT: usize = 16;
 /// Number of failed attempts that are retried without backoff. Most failures are caused by a stale
@@ -74,7 +77,7 @@ impl<'a> Attempts<'a> {
             lock_deadline: None,
             backoff: Duration::ZERO,
             failures: 0,
-            items_max: usize::MAX,
+            items_max: BATCH_KEYS_MAX,
             lost: None,
             ignored_locks: Vec::new(),
         };
@@ -206,12 +209,11 @@ impl<'a> Attempts<'a> {
     pub(super) async fn first_batch<'i, I: Item>(
         &mut self,
         items: &'i [I],
-        items_max: usize,
         bytes_max: usize,
     ) -> TxnResult<(Arc<Route>, &'i [I])> {
         let route = self.locate(Position::At(encode(items[0].key()))).await?;
         let (mut count, mut bytes) = (1, items[0].size());
-        while count < items.len().min(items_max) && bytes + items[count].size() <= bytes_max {
+        while count < items.len().min(self.items_max) && bytes + items[count].size() <= bytes_max {
             bytes += items[count].size();
             count += 1;
         }
@@ -227,7 +229,7 @@ impl<'a> Attempts<'a> {
         command: impl Fn(&[I]) -> C,
     ) -> TxnResult<(&'i [I], C::Response)> {
         loop {
-            let (route, batch) = self.first_batch(items, self.items_max, BATCH_BYTES).await?;
+            let (route, batch) = self.first_batch(items, BATCH_BYTES).await?;
             match self.send(route, command(batch)).await {
                 Ok(Some(response)) => return Ok((batch, response)),
                 Ok(None) => {}
@@ -266,9 +268,7 @@ impl TxnClient {
         }
         let mut batches = Vec::new();
         while !items.is_empty() {
-            let (_, batch) = Attempts::new(self)
-                .first_batch(items, usize::MAX, BATCH_BYTES)
-                .await?;
+            let (_, batch) = Attempts::new(self).first_batch(items, BATCH_BYTES).await?;
             items = &items[batch.len()..];
             batches.push(batch);
         }

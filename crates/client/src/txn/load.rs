@@ -7,8 +7,6 @@ use bytes::Bytes;
 use std::time::Duration;
 use strata_proto::kvrpcpb::{Mutation, Op, PrewriteRequest};
 
-/// Maximum number of keys in one commit.
-const COMMIT_KEYS_MAX: usize = 1024;
 /// Maximum bytes of keys and values in one commit. A commit with a single key may be larger.
 const COMMIT_BYTES_MAX: usize = 256 << 10;
 
@@ -87,7 +85,7 @@ impl TxnClient {
         let (mut rest, mut tasks) = (&mutations[..], Vec::new());
         while !rest.is_empty() {
             let (_, mut batch) = Attempts::new(self)
-                .first_batch(rest, COMMIT_KEYS_MAX, COMMIT_BYTES_MAX)
+                .first_batch(rest, COMMIT_BYTES_MAX)
                 .await?;
             rest = &rest[batch.len()..];
             tasks.push(async move {
@@ -109,9 +107,7 @@ impl TxnClient {
         let first = &mutations[0].key;
         let mut attempts = Attempts::new(self);
         loop {
-            let (route, batch) = attempts
-                .first_batch(mutations, COMMIT_KEYS_MAX, COMMIT_BYTES_MAX)
-                .await?;
+            let (route, batch) = attempts.first_batch(mutations, COMMIT_BYTES_MAX).await?;
             let count = batch.len();
             let start_version = attempts.timestamp().await?;
             let request = PrewriteRequest {

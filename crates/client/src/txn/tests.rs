@@ -298,6 +298,14 @@ async fn pessimistic_transaction_replaces_a_leftover_lock() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn batches_of_short_keys_stay_within_what_a_store_latches_key_by_key() {
+    let keys = Vec::from_iter((0..2500).map(|number| Bytes::from(format!("{number:04}"))));
+    let batches = scripted(Vec::new()).0.batches(&keys).await.unwrap();
+    let lengths = Vec::from_iter(batches.iter().map(|batch| batch.len()));
+    assert_eq!(lengths, [1024, 1024, 452]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn read_only_transaction_commits_without_a_request() {
     let (client, script) = scripted(Vec::new());
     let txn = client.begin_with(TxnOptions::pessimistic()).await.unwrap();
