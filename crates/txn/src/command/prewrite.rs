@@ -82,7 +82,10 @@ pub(crate) fn check(
         .map(|one| (one.index as usize, one.expected_for_update_ts))
         .collect();
     constraints.sort_unstable();
+    let keys = Vec::from_iter(request.mutations.iter().map(|mutation| &mutation.key));
+    let mut histories = reader.adjacent_histories(&keys).into_iter().flatten();
     for (index, mutation) in request.mutations.iter().enumerate() {
+        let history = histories.next();
         let lock = reader.lock(&mutation.key)?;
         if let Some(own) = lock
             .as_ref()
@@ -96,7 +99,7 @@ pub(crate) fn check(
             continue;
         }
         adds_locks |= !only_checks(request, mutation);
-        let history = reader.history(&mutation.key)?;
+        let history = history.map_or_else(|| reader.history(&mutation.key), Ok)?;
         let status = match history.newest_ts >= start_ts {
             true => reader.txn_status(&mutation.key, start_ts)?,
             false => TxnStatus::NotFound,

@@ -4,12 +4,12 @@ use std::cell::Cell;
 use std::ops::ControlFlow::{self, Break, Continue};
 
 use bytes::Bytes;
-use strata_keys::memcomparable;
+use strata_keys::{memcomparable, successor};
 use strata_proto::metapb::Region;
 use strata_proto::stratapb::ChangedFamily;
 use strata_raftstore::family_cf;
 use strata_storage::keys::{self, TIMESTAMP_BYTES, mvcc_key};
-use strata_storage::{Direction, ReadView};
+use strata_storage::{Cached, Direction, ReadView};
 
 use super::{Api, Batch, Lock, Span, Write, WriteKind};
 use crate::error::{Error, Result, shown};
@@ -20,6 +20,11 @@ use crate::timestamp::Timestamp;
 const LOCK_RUN_MAX: usize = 8;
 /// Maximum number of rollback records that [`Reader::holds_data`] steps over.
 const SKIPPED_ROLLBACKS_MAX: usize = 100_000;
+/// [`Reader::adjacent_histories`] needs this many keys. With fewer, a futile attempt would cost too large
+/// a share of the command.
+const ADJACENT_KEYS_MIN: usize = 32;
+/// It gives up if more than this many records lie between two keys, because a seek is then cheaper.
+const ADJACENT_STEPS_MAX: usize = 16;
 
 /// A transaction's status, according to one key's write records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -277,6 +282,35 @@ impl<'a> Reader<'a> {
             Continue(())
         })?;
         Ok(history)
+    }
+
+    /// Returns the history of each key with a single scan, which is much cheaper than a seek for each.
+    /// That works only for many ascending keys that lie close together, are cached, and have no rollback
+    /// as their newest record. Otherwise, the caller must use [`Reader::history`].
+    pub(crate) fn adjacent_histories(&self, keys: &[&Bytes]) -> Option<Vec<History>> {
+        if keys.len() < ADJACENT_KEYS_MIN || !keys.is_sorted() {
+            return None;
+        }
+        let span = self.span(keys[0], &successor(keys[keys.len() - 1]));
+        let mut wanted = keys.iter().map(|key| mvcc_key(key, None)).peekable();
+        let (cached, mut found) = (Cached(self.view), Vec::new());
+        let reader = Reader::new(&cached, self.api, self.region, ADJACENT_STEPS_MAX);
+        let scanned = reader.writes(&span, Direction::Forward, |prefix, ts, stored| {
+            while let Some(key) = wanted.next_if(|key| **key <= *prefix) {
+                let mut history = History::default();
+                if key == prefix {
+                    let commit = Write::decode(stored).filter(|it| it.kind != WriteKind::Rollback);
+                    history.last_commit = Some((ts, commit.ok_or(Error::NotCached)?));
+                    history.newest_ts = ts;
+                }
+                found.push(history);
+                reader.steps_left.set(ADJACENT_STEPS_MAX);
+            }
+            Ok(stop_if(found.len() == keys.len()))
+        });
+        // The keys after the last record have no history.
+        found.resize(keys.len(), History::default());
+        scanned.is_ok().then_some(found)
     }
 
     /// Like [`Reader::last_change`] at the latest timestamp. `history` usually contains the result

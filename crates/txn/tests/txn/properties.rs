@@ -136,6 +136,60 @@ fn reads_agree_with_a_map_of_versions() {
     });
 }
 
+/// A cold store reads the history of each key on its own, whereas a warm one may read all in one scan.
+#[test]
+fn large_prewrite_has_the_same_outcome_with_one_scan_as_with_a_seek_for_each_key() {
+    let mut with_one_scan = 0;
+    strata_mutator::run("txn large prewrites", 200, |random| {
+        let (mut history, mut mutations) = (Vec::new(), Vec::new());
+        let kinds = *random.pick(&["P--", "PPDL-", "PPPPPPPPDDDDLLLL------OR"]);
+        let (versions, start_ts) = (
+            *random.pick(&[1, 2, 3, 9]),
+            *random.pick(&[11, 12, 15, 99, 99]),
+        );
+        let verbs = *random.pick(&[&[""][..], &["", "lock:"], &["", "", "insert:", "del:"]]);
+        for number in 0..60 {
+            // Each key is a prefix of the next two, whose encoding has one more group.
+            let key = format!("k{:02}{}", number / 3, "-----".repeat(number % 3));
+            for ts in (10..).step_by(2).take(1 + below(random, versions) as usize) {
+                let write = |mutation| format!("write {ts} {} {mutation}", ts + 1);
+                match *random.pick(kinds.as_bytes()) {
+                    b'P' => history.push(write(format!("{key}={ts}"))),
+                    b'D' => history.push(write(format!("del:{key}"))),
+                    b'L' => history.push(write(format!("lock:{key}"))),
+                    b'R' => history.push(format!("rollback {ts} {key}")),
+                    b'O' => history.extend([
+                        write(format!("{key}=o")),
+                        format!("rollback {} {key}", ts + 1),
+                    ]),
+                    _ => {}
+                }
+            }
+            match *random.pick(verbs) {
+                _ if random.one_in(5) => {}
+                verb @ ("" | "insert:") => mutations.push(format!("{verb}{key}=new")),
+                verb => mutations.push(format!("{verb}{key}")),
+            }
+        }
+        let flags = *random.pick(&["", "--1pc", "--skip-check --1pc"]);
+        let prewrite = format!("prewrite {start_ts} {} {flags}", mutations.join(" "));
+        let [warm, cold] = [false, true].map(|is_cold| {
+            let cluster = Cluster::new();
+            cluster.script(&history.join("\n"));
+            cluster.state().is_cold = is_cold;
+            cluster.take_work();
+            let response = cluster.run(&prewrite);
+            with_one_scan += u32::from(cluster.take_work().write_scans == 1);
+            (response, cluster.run("dump --raw"))
+        });
+        assert_eq!(warm, cold, "{prewrite}");
+    });
+    assert!(
+        with_one_scan >= 20 || !strata_mutator::is_whole_run(),
+        "{with_one_scan}"
+    );
+}
+
 #[test]
 fn garbage_collection_keeps_exactly_what_reads_can_see() {
     strata_mutator::run("txn collection", 50, |random| {

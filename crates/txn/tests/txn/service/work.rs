@@ -64,6 +64,20 @@ fn a_scan_reads_neither_versions_nor_locks_beyond_its_limit() {
 }
 
 #[test]
+fn prewrite_reads_adjacent_keys_with_one_scan_and_soon_gives_up_on_distant_ones() {
+    for (distance, scans, records_max) in [(1, 1, 40), (10, 1, 400), (50, 1 + 40, 18 + 40)] {
+        let cluster = Cluster::new();
+        (0..2000).for_each(|n| cluster.plant_versions(&format!("k{n:04}"), 1));
+        let deletions = String::from_iter((0..40).map(|n| format!(" del:k{:04}", n * distance)));
+        let work = work_of(&cluster, &format!("prewrite 10{deletions}"));
+        assert!(
+            work.write_scans == scans && work.records <= records_max,
+            "{distance}: {work:?}"
+        );
+    }
+}
+
+#[test]
 fn reads_and_writes_jump_over_a_long_run_of_lock_records() {
     let cluster = Cluster::new();
     cluster.script("write 1 2 a=1");
