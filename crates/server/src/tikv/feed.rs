@@ -36,7 +36,11 @@ impl TikvService {
         let (caller, context) = (Caller::of(&extensions)?, request.context.clone());
         let call = |deadline| async move {
             request.journal_ms = admit(caller, "changes", &request.ranges)?.min(request.journal_ms);
-            let response = self.txn.changes(request.clone(), deadline).await?;
+            let is_admin = caller.permissions().has_role(Role::Admin);
+            let response = self
+                .txn
+                .changes(request.clone(), is_admin, deadline)
+                .await?;
             let bytes = response.encoded_len();
             if let Ok(held) = self.responses.try_hold(bytes) {
                 return Ok((response, held));
@@ -48,7 +52,10 @@ impl TikvService {
                 .hold(bytes, deadline.saturating_sub(self.store.now()))
                 .await;
             let held = held.map_err(|busy| Refusal::Store(Box::new(busy)))?;
-            Ok((self.txn.changes(request, deadline).await?, Some(held)))
+            Ok((
+                self.txn.changes(request, is_admin, deadline).await?,
+                Some(held),
+            ))
         };
         let ((response, held), region_error, error) = self
             .unary_other("changes", caller, time, context.as_ref(), None, call)

@@ -45,14 +45,17 @@ const HELD_REGION_BYTES: usize = 256;
 const HELD_RANGE_COPIES: usize = 3;
 
 impl TxnService {
-    /// Changes: returns a page of a region's changes.
+    /// Changes: returns a page of a region's changes. `is_admin` says whether the caller may write all keys.
     pub fn changes(
         &self,
         request: ChangesRequest,
+        is_admin: bool,
         deadline: Duration,
     ) -> BoxFuture<'_, Result<ChangesResponse, Refusal>> {
         Box::pin(async move {
-            let result = self.read_changes(Arc::new(request), deadline).await;
+            let result = self
+                .read_changes(Arc::new(request), is_admin, deadline)
+                .await;
             let is_final = || self.host.cluster().serves_damaged();
             result.map_err(|error| error.into_refusal().for_damage(true, is_final))
         })
@@ -112,6 +115,7 @@ impl TxnService {
     async fn read_changes(
         &self,
         request: Arc<ChangesRequest>,
+        is_admin: bool,
         deadline: Duration,
     ) -> Result<ChangesResponse> {
         self.admit_feed(&request.ranges, request.journal_ms)?;
@@ -127,6 +131,12 @@ impl TxnService {
             let snapshot = self.latch_region(&target).await?.snapshot;
             (snapshot, None)
         } else {
+            // An administrator can raise `max_ts` with any read, and so need not wait for region 1.
+            if is_admin && !planted!(FeedWithoutMaxTs) {
+                let to_ts = Timestamp(request.to_ts);
+                self.check_not_future(&target, to_ts).await?;
+                self.raise_max_ts(&target, to_ts);
+            }
             let (snapshot, locks) = self.resolved_snapshot(&target, &request).await?;
             (snapshot, Some(locks))
         };
@@ -233,6 +243,8 @@ impl TxnService {
         }
         drop(snapshot);
         locks.blocking.retain(|(bound, ..), _| is_old(*bound));
+        // Locks are pushed only as far as this store has seen region 1's time.
+        self.current_ts(target).await?;
         self.unblock(target, locks, to_ts).await;
         self.snapshot_with_locks(target, request).await
     }

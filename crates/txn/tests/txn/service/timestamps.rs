@@ -1,6 +1,9 @@
 //! Tests of `max_ts`, of what a new leader learns from region 1, and of timestamps that region 1
 //! has not allocated yet.
 
+use strata_proto::stratapb::{ChangesRequest, FeedRange, FeedSpace};
+use strata_txn::Timestamp;
+
 use crate::harness::{CALL_TIME, Cluster, Gate, ms, script};
 
 #[test]
@@ -136,6 +139,35 @@ fn read_raises_max_ts_only_after_its_timestamp_is_validated() {
     cluster.release(Gate::Sync);
     read.expect("abort: ... is in the future...");
     cluster.script("prewrite 20 a=1 --1pc => ok one_pc_commit=21");
+}
+
+#[test]
+fn only_the_feed_of_an_administrator_raises_max_ts_without_region_1() {
+    for (is_admin, to_ms, syncs, commit) in [
+        (true, 500, 1, "500ms+1"),
+        (true, 9000, 2, "11"),
+        (false, 500, 2, "11"),
+    ] {
+        let cluster = Cluster::new();
+        cluster.script("get 5 a => none");
+        let request = ChangesRequest {
+            context: Some(cluster.context(b"a")),
+            ranges: vec![FeedRange {
+                space: FeedSpace::TxnV1.into(),
+                ..FeedRange::default()
+            }],
+            to_ts: Timestamp::compose(to_ms, 0).0,
+            ..ChangesRequest::default()
+        };
+        let service = cluster.service(1);
+        let call =
+            cluster.spawn(async move { service.changes(request, is_admin, CALL_TIME).await });
+        assert!(!call.is_pending());
+        assert_eq!(cluster.state().syncs, syncs, "{is_admin}, {to_ms}");
+        cluster.script(&format!(
+            "prewrite 10 a=1 --1pc => ok one_pc_commit={commit}"
+        ));
+    }
 }
 
 /// In this test, each timestamp from region 1 is only one higher than the previous timestamp. A
