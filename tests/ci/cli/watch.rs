@@ -129,6 +129,10 @@ async fn watch_resumes_across_a_split_and_killed_nodes() {
         ("--since -1h", "no longer known: start at"),
         ("--since 2999-01-01T00:00:00Z", "in the future"),
         ("--until -1h", "ends before it begins"),
+        (
+            "--until 400000000000000000-3baa2afe647560bf",
+            "ends before it begins",
+        ),
         ("--interval 0s", "from 1ms"),
     ] {
         let refused = start(&cluster, flags).wait();

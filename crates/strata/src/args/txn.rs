@@ -62,8 +62,8 @@ pub struct WatchArgs {
     /// cluster timestamp (default: now).
     #[arg(long, value_name = "VERSION|TIME", value_parser = time::moment, allow_hyphen_values = true)]
     pub since: Option<Moment>,
-    /// Exit once all changes up to this time are printed.
-    #[arg(long, value_name = "TIME", value_parser = time::without_version, allow_hyphen_values = true)]
+    /// Exit once all changes up to this version or time are printed.
+    #[arg(long, value_name = "VERSION|TIME", value_parser = time::moment, allow_hyphen_values = true)]
     pub until: Option<Moment>,
     /// How long to batch changes under load, and how often to poll a cluster that cannot push them.
     #[arg(long, default_value = "100ms", value_parser = interval)]
