@@ -61,22 +61,24 @@ impl From<strata_client::Error> for Failure {
     }
 }
 
-impl From<strata_client::TxnError> for Failure {
-    fn from(error: strata_client::TxnError) -> Self {
-        Failure::Error(error.to_string())
-    }
+/// Lets `?` turn errors whose message needs no addition into [`Failure::Error`].
+macro_rules! plain_errors {
+    ($($source:ty,)+) => {
+        $(impl From<$source> for Failure {
+            fn from(error: $source) -> Self {
+                Failure::error(error)
+            }
+        })+
+    };
 }
 
-impl From<strata_storage::Error> for Failure {
-    fn from(error: strata_storage::Error) -> Self {
-        Failure::error(error)
-    }
-}
-
-impl From<std::io::Error> for Failure {
-    fn from(error: std::io::Error) -> Self {
-        Failure::Error(error.to_string())
-    }
+plain_errors! {
+    strata_client::TxnError,
+    strata_storage::Error,
+    strata_storage::DataDirError,
+    strata_storage::EngineError,
+    std::io::Error,
+    Box<dyn std::error::Error + Send + Sync>,
 }
 
 /// Prints the error, if any, and returns the exit code.

@@ -107,16 +107,16 @@ pub async fn run_load(
             true => (plan.key(index), txn::opening_balance()),
             false => (plan.key(index), plan.value(index)),
         });
-        target.load(pairs).await.map_err(Failure::error)?;
-        target.settle().await.map_err(Failure::error)?;
+        target.load(pairs).await?;
+        target.settle().await?;
     }
     let mut report = measure(name, &target, kind, plan, args).await?;
-    target.settle().await.map_err(Failure::error)?;
+    target.settle().await?;
     if kind.is_write() {
         report.results.wrong += verify_sample(&target, plan, &report.results).await?;
     } else if is_transfer {
-        let unchanged = txn::is_total_unchanged(&target, plan).await;
-        report.results.wrong += u64::from(!unchanged.map_err(Failure::error)?);
+        let unchanged = txn::is_total_unchanged(&target, plan).await?;
+        report.results.wrong += u64::from(!unchanged);
     }
     finish(format, &report)
 }
@@ -192,8 +192,7 @@ async fn verify_sample(
     let step = (acknowledged.len() as u64 / SAMPLE).max(1) as usize;
     let mut wrong = 0;
     for index in acknowledged.iter().step_by(step) {
-        let value = target.get(&plan.key(*index)).await;
-        if value.map_err(Failure::error)? != Some(plan.value(*index)) {
+        if target.get(&plan.key(*index)).await? != Some(plan.value(*index)) {
             wrong += 1;
         }
     }

@@ -61,10 +61,7 @@ impl Plan {
             // The first region starts with its key space, and not with an application's key.
             _ if args.single_region => false,
             // The keys are where the earlier run has put them, whatever was written since.
-            _ if args.loaded && !kind.is_write() => {
-                let first = server.get(&confined(0)).await;
-                first.map_err(Failure::error)?.is_some()
-            }
+            _ if args.loaded && !kind.is_write() => server.get(&confined(0)).await?.is_some(),
             _ => server.holds_other_keys().await?,
         };
         if !is_confined {

@@ -7,7 +7,7 @@ use serde_json::json;
 use strata_storage::{DataDirReader, EngineOptions, RaftEngineKind, change_raft_engine};
 
 use crate::args::{Global, RaftEngine};
-use crate::exit::{Failure, Outcome};
+use crate::exit::Outcome;
 use crate::output;
 
 /// Prints the store's identity and its Raft engine.
@@ -41,8 +41,7 @@ pub fn convert(global: &Global, data_dir: &Path, raft_engine: RaftEngine) -> Out
         RaftEngine::Log => RaftEngineKind::Log,
         RaftEngine::Rocksdb => RaftEngineKind::RocksDb,
     };
-    let changes =
-        change_raft_engine(data_dir, &EngineOptions::default(), to).map_err(Failure::error)?;
+    let changes = change_raft_engine(data_dir, &EngineOptions::default(), to)?;
     let json = json!({ "raft_engine": to.to_string(), "changed": changes });
     output::print(global.format, &json, || {
         let before = if changes { "now" } else { "already" };

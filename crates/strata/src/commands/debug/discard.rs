@@ -34,7 +34,7 @@ pub fn run(global: &Global, path: &Path) -> Outcome {
             Err(DataDirError::InUse { .. }) if has_signalled && Instant::now() < deadline => {
                 std::thread::sleep(STOP_POLL);
             }
-            result => break result.map_err(Failure::error)?,
+            result => break result?,
         }
     };
     let path = path.display();

@@ -14,8 +14,7 @@ use crate::exit::{Failure, Outcome};
 use crate::{confirm, output};
 
 pub fn rename(global: &Global, path: &Path, token: &str, is_confirmed: bool) -> Outcome {
-    let (dir, ident) =
-        DataDir::open_existing(path, &EngineOptions::default()).map_err(Failure::error)?;
+    let (dir, ident) = DataDir::open_existing(path, &EngineOptions::default())?;
     let spec = ClusterSpec::new(&ident.initial_stores, token, ident.regions, ident.replicas)
         .map_err(Failure::error)?;
     let (store_id, cluster_id) = (ident.store_id, spec.cluster_id());
@@ -29,7 +28,7 @@ pub fn rename(global: &Global, path: &Path, token: &str, is_confirmed: bool) -> 
             path.display()
         ),
     )?;
-    dir.rename_cluster(&ident, &spec).map_err(Failure::error)?;
+    dir.rename_cluster(&ident, &spec)?;
     output::print(
         global.format,
         &json!({ "store_id": store_id, "cluster_id": cluster_id }),
@@ -42,8 +41,7 @@ pub fn rename(global: &Global, path: &Path, token: &str, is_confirmed: bool) -> 
 }
 
 pub fn clear_reverted(global: &Global, path: &Path, is_confirmed: bool) -> Outcome {
-    let (dir, ident) =
-        DataDir::open_existing(path, &EngineOptions::default()).map_err(Failure::error)?;
+    let (dir, ident) = DataDir::open_existing(path, &EngineOptions::default())?;
     let (store_id, raft) = (ident.store_id, &dir.engines().raft);
     let runs = record::get(raft, Cf::RaftLog, RecordKind::Runs, &keys::runs());
     let mut runs: RunRecord = runs?.unwrap_or_default();
@@ -61,8 +59,7 @@ pub fn clear_reverted(global: &Global, path: &Path, is_confirmed: bool) -> Outco
     )?;
     let mut batch = WriteBatch::new();
     record::put(&mut batch, Cf::RaftLog, keys::runs(), &runs);
-    raft.write(&batch, Durability::Synced)
-        .map_err(Failure::error)?;
+    raft.write(&batch, Durability::Synced)?;
     output::print(
         global.format,
         &json!({ "store_id": store_id, "evidence": evidence }),

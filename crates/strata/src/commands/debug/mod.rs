@@ -29,7 +29,7 @@ pub fn run(global: &Global, args: DebugArgs) -> Outcome {
     // Raise the open-file limit, because all files of a long Raft log are opened at once. Ignore
     // errors here: if the limit stays too low, opening the directory fails and reports the problem.
     let _ = strata_server::raise_file_limit();
-    let open = || DataDirReader::open(&data_dir, &EngineOptions::default()).map_err(Failure::error);
+    let open = || DataDirReader::open(&data_dir, &EngineOptions::default());
     match args.command {
         DebugCommand::Records(command) => print_records(global, open()?.engines(), command),
         DebugCommand::Store => data_dir::show(global, &open()?),
@@ -87,8 +87,7 @@ fn print_pairs(
             Err(_) => ControlFlow::Break(()),
         }
     };
-    view.scan(cf, start, Some(end), Direction::Forward, &mut visit)
-        .map_err(Failure::error)?;
+    view.scan(cf, start, Some(end), Direction::Forward, &mut visit)?;
     printed?;
     Ok((count, next))
 }

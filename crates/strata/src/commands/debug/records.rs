@@ -150,10 +150,9 @@ fn ids(engines: &Engines<impl ReadView>, region_id: Option<u64>) -> Result<BTree
             }
         };
         let direction = Direction::Forward;
-        let scanned = engines
+        engines
             .raft
-            .scan(Cf::RaftLog, &start, Some(&end), direction, &mut visit);
-        scanned.map_err(Failure::error)?;
+            .scan(Cf::RaftLog, &start, Some(&end), direction, &mut visit)?;
         let Some(id) = first else {
             return Ok(found);
         };
