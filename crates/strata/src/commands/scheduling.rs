@@ -16,25 +16,28 @@ const NO_ZONE: &str = "none";
 
 pub async fn cluster(global: &Global, command: ClusterCommand) -> Outcome {
     let admin = connect(global).await?.admin();
-    match command {
-        ClusterCommand::Get { name } => get(global, &admin, name.as_deref()).await,
-        ClusterCommand::Set(Setting::Replicas { count }) => {
+    let setting = match command {
+        ClusterCommand::Get { name } => return get(global, &admin, name.as_deref()).await,
+        ClusterCommand::Set(setting) => setting,
+    };
+    let (json, text) = match setting {
+        Setting::Replicas { count } => {
             admin.change_cluster(Change::Replicas(count as u32)).await?;
-            output::print(global.format, &json!({ "replicas": count }), || {
-                format!(
-                    "each region gets {}: `strata operator list` shows the progress",
-                    output::count(count, "replica")
-                )
-            })
+            let text = format!(
+                "each region gets {}: `strata operator list` shows the progress",
+                output::count(count, "replica")
+            );
+            (json!({ "replicas": count }), text)
         }
-        ClusterCommand::Set(Setting::Merge { state }) => {
+        Setting::Merge { state } => {
             let is_on = state == "on";
             admin.change_cluster(Change::Merges(is_on)).await?;
-            output::print(global.format, &json!({ "merge": is_on }), || {
-                format!("automatic merging is {state}")
-            })
+            (
+                json!({ "merge": is_on }),
+                format!("automatic merging is {state}"),
+            )
         }
-        ClusterCommand::Set(Setting::LeaderZone { zones }) => {
+        Setting::LeaderZone { zones } => {
             let zones = Vec::from_iter(
                 zones
                     .split(',')
@@ -42,18 +45,15 @@ pub async fn cluster(global: &Global, command: ClusterCommand) -> Outcome {
                     .map(str::to_owned),
             );
             admin.set_leader_zones(&zones).await?;
-            output::print(
-                global.format,
-                &json!({ "leader_zone": zones }),
-                || match zones.first() {
-                    Some(zone) => {
-                        format!("leaders move to zone {zone}: `strata status` shows the progress")
-                    }
-                    None => "leaders may be in any zone".to_owned(),
-                },
-            )
+            let text = match zones.first() {
+                Some(zone) => {
+                    format!("leaders move to zone {zone}: `strata status` shows the progress")
+                }
+                None => "leaders may be in any zone".to_owned(),
+            };
+            (json!({ "leader_zone": zones }), text)
         }
-        ClusterCommand::Set(Setting::HttpApi { state }) => {
+        Setting::HttpApi { state } => {
             let is_on = state == "on";
             let unconfirmed = admin.set_http_api(is_on).await?;
             for id in &unconfirmed {
@@ -62,16 +62,15 @@ pub async fn cluster(global: &Global, command: ClusterCommand) -> Outcome {
                 ));
             }
             let json = json!({ "http_api": is_on, "unconfirmed": unconfirmed });
-            output::print(global.format, &json, || format!("the HTTP API is {state}"))
+            (json, format!("the HTTP API is {state}"))
         }
-        ClusterCommand::Set(Setting::ApiV1 { mode }) => {
+        Setting::ApiV1 { mode } => {
             admin.set_api_v1(mode).await?;
             let name = api_v1_name(mode);
-            output::print(global.format, &json!({ "api_v1": name }), || {
-                format!("API v1 is {name}")
-            })
+            (json!({ "api_v1": name }), format!("API v1 is {name}"))
         }
-    }
+    };
+    output::print(global.format, &json, || text)
 }
 
 async fn get(global: &Global, admin: &Admin, only: Option<&str>) -> Outcome {

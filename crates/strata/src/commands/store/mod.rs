@@ -21,7 +21,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 pub async fn run(global: &Global, command: StoreCommand) -> Outcome {
     let admin = connect(global).await?.admin();
     let observed = Observed::default();
-    match command {
+    let (json, text) = match command {
         StoreCommand::List => {
             let stores = admin.status().await?.stores;
             let usage = figures::query(global, &admin).await;
@@ -29,9 +29,7 @@ pub async fn run(global: &Global, command: StoreCommand) -> Outcome {
                 .iter()
                 .map(|store| to_json(store, usage.as_ref()))
                 .collect();
-            output::print(global.format, &json, || {
-                store_table(&stores, &observed, usage.as_ref())
-            })
+            (json, store_table(&stores, &observed, usage.as_ref()))
         }
         StoreCommand::Show { id } => {
             let mut stores = admin.status().await?.stores;
@@ -40,11 +38,10 @@ pub async fn run(global: &Global, command: StoreCommand) -> Outcome {
                 return Err(Failure::No(missing(id)));
             };
             let usage = figures::query(global, &admin).await;
-            output::print(global.format, &to_json(store, usage.as_ref()), || {
-                store_table(&stores, &observed, usage.as_ref())
-            })
+            let table = store_table(&stores, &observed, usage.as_ref());
+            (to_json(store, usage.as_ref()), table)
         }
-        StoreCommand::Verify { id } => verify::run(global, &admin, id).await,
+        StoreCommand::Verify { id } => return verify::run(global, &admin, id).await,
         StoreCommand::Drain {
             id,
             no_wait,
@@ -77,18 +74,15 @@ pub async fn run(global: &Global, command: StoreCommand) -> Outcome {
                 }
             };
             let json = json!({ "store_id": id, "state": state });
-            output::print(global.format, &json, || {
-                format!("store {id} is {state}{advice}")
-            })
+            (json, format!("store {id} is {state}{advice}"))
         }
         StoreCommand::Forget { id } => {
             or_missing(admin.forget_store(id).await, Failure::No(missing(id)))?;
             let json = json!({ "store_id": id, "left_out": true });
-            output::print(global.format, &json, || {
-                format!("store {id} is permanently removed")
-            })
+            (json, format!("store {id} is permanently removed"))
         }
-    }
+    };
+    output::print(global.format, &json, || text)
 }
 
 fn to_json(status: &StoreStatus, usage: Option<&UsageReport>) -> Value {
