@@ -10,6 +10,7 @@ use crate::args::Format;
 use crate::exit::{Failure, Outcome};
 use crate::output;
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 use std::time::Duration;
 use strata_checker::history::History;
 use strata_checker::linearizability::{Checked, Fault, Violation};
@@ -203,9 +204,7 @@ impl Live {
         ];
         // An unresponsive store has one entry for each of its regions. Print each distinct entry
         // only once.
-        let mut silent = compared.silent.clone();
-        silent.sort();
-        silent.dedup();
+        let silent = BTreeSet::from_iter(&compared.silent);
         lines.extend(silent.iter().map(|why| format!("skipped: {why}")));
         let not_compared = compared.not_compared.iter();
         lines.extend(not_compared.map(|why| format!("not compared: {why}")));

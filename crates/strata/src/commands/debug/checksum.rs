@@ -19,10 +19,8 @@ pub fn run(global: &Global, kv: &impl ReadView, region_id: Option<u64>) -> Outco
         }
         None => {
             let states = read_all_region_states(kv)?;
-            let complete = states.iter().filter(|state| check_complete(state).is_ok());
-            complete
-                .into_iter()
-                .try_for_each(|state| print_checksum(global, kv, None, state))
+            let mut complete = states.iter().filter(|state| check_complete(state).is_ok());
+            complete.try_for_each(|state| print_checksum(global, kv, None, state))
         }
     }
 }

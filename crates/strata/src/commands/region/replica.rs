@@ -125,40 +125,34 @@ impl Replica {
                     state.last_index,
                 ];
                 row.extend(numbers.map(|number| number.to_string()));
-                let words = [snapshots_in_flight(state), held_log(state)];
-                row.push(words.into_iter().flatten().collect::<Vec<_>>().join(", "));
+                row.push(catching_up(state));
             }
             Err(reason) => {
                 row.resize(COLUMNS.len() - 1, "-".to_owned());
                 row.push(format!("{}: {reason}", self.address));
             }
         }
-        row.resize(COLUMNS.len(), String::new());
         row
     }
 }
 
-/// Describes the snapshots that a replica is sending or receiving.
-fn snapshots_in_flight(state: &RegionPage) -> Vec<String> {
-    let words = state.snapshots_under_way.iter().map(|transfer| {
+/// Describes the snapshots that a replica is sending or receiving, and the log entries that a
+/// leader is retaining for replicas on other stores.
+fn catching_up(state: &RegionPage) -> String {
+    let snapshots = state.snapshots_under_way.iter().map(|transfer| {
         let percent =
             u128::from(transfer.held_bytes) * 100 / u128::from(transfer.total_bytes.max(1));
         let direction = &transfer.direction;
         format!("snapshot {direction} {}: {percent} %", transfer.store_id)
     });
-    words.collect()
-}
-
-/// Describes the log entries that a leader is retaining for replicas on other stores.
-fn held_log(state: &RegionPage) -> Vec<String> {
-    let words = state.log_held_for.iter().flatten().map(|held| {
+    let logs = state.log_held_for.iter().flatten().map(|held| {
         let mib = held.bytes >> 20;
         format!(
             "log since {} held for {}: {mib} MiB",
             held.since_index, held.store_id
         )
     });
-    words.collect()
+    Vec::from_iter(snapshots.chain(logs)).join(", ")
 }
 
 const COLUMNS: [&str; 10] = [

@@ -49,10 +49,10 @@ async fn query_scheduler(
     Failure,
 > {
     let client = connect(global).await?;
-    let status = client.admin().status().await?;
-    let regions = Regions::query(&client, &status).await?;
-    let scheduling = client.admin().scheduling().await?;
     let admin = client.admin();
+    let status = admin.status().await?;
+    let regions = Regions::query(&client, &status).await?;
+    let scheduling = admin.scheduling().await?;
     let (backups, topology) = tokio::join!(admin.backups(), admin.topology());
     Ok((status, regions, scheduling, backups?, topology?))
 }
