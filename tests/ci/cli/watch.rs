@@ -125,14 +125,12 @@ async fn watch_resumes_across_a_split_and_killed_nodes() {
     );
     assert_eq!(replay.read_to(end), (expected, end));
     replay.process.wait().expect(0);
+    let foreign = format!("--since {resolved} --until {end}-3baa2afe647560bf");
     for (flags, advice) in [
         ("--since -1h", "no longer known: start at"),
         ("--since 2999-01-01T00:00:00Z", "in the future"),
         ("--until -1h", "ends before it begins"),
-        (
-            "--until 400000000000000000-3baa2afe647560bf",
-            "ends before it begins",
-        ),
+        (&foreign, "from another cluster"),
         ("--interval 0s", "from 1ms"),
     ] {
         let refused = start(&cluster, flags).wait();

@@ -23,7 +23,7 @@ const SKIPPED_ROLLBACKS_MAX: usize = 100_000;
 /// [`Reader::adjacent_histories`] needs this many keys. With fewer, a futile attempt would cost too large
 /// a share of the command.
 const ADJACENT_KEYS_MIN: usize = 32;
-/// It gives up if more than this many records lie between two keys, because a seek is then cheaper.
+/// It gives up if it needs more steps than this from one key to the next, because a seek is then cheaper.
 const ADJACENT_STEPS_MAX: usize = 16;
 
 /// A transaction's status, according to one key's write records.
@@ -284,7 +284,7 @@ impl<'a> Reader<'a> {
         Ok(history)
     }
 
-    /// Returns the history of each key with a single scan, which is much cheaper than a seek for each.
+    /// Returns the histories of keys of this region with one scan, which is much cheaper than a seek for each.
     /// That works only for many ascending keys that lie close together, are cached, and have no rollback
     /// as their newest record. Otherwise, the caller must use [`Reader::history`].
     pub(crate) fn adjacent_histories(&self, keys: &[&Bytes]) -> Option<Vec<History>> {

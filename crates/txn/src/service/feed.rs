@@ -100,7 +100,7 @@ impl TxnService {
         Ok(())
     }
 
-    /// Raises `max_ts` through `sync`, so that a caller cannot move others' commits into the future.
+    /// Raises `max_ts` through `sync`, so that a user with grants cannot move others' commits into the future.
     async fn reach<T>(&self, to_ts: u64, sync: impl Future<Output = Result<T>>) -> Result<()> {
         let is_ahead = || to_ts > self.in_flight.max_ts().0 && !planted!(FeedWithoutMaxTs);
         if is_ahead() {
@@ -132,6 +132,7 @@ impl TxnService {
             (snapshot, None)
         } else {
             // An administrator can raise `max_ts` with any read, and so need not wait for region 1.
+            // As in a read, it must then itself ensure that the timestamp is not slightly in the future.
             if is_admin && !planted!(FeedWithoutMaxTs) {
                 let to_ts = Timestamp(request.to_ts);
                 self.check_not_future(&target, to_ts).await?;
@@ -243,8 +244,6 @@ impl TxnService {
         }
         drop(snapshot);
         locks.blocking.retain(|(bound, ..), _| is_old(*bound));
-        // Locks are pushed only as far as this store has seen region 1's time.
-        self.current_ts(target).await?;
         self.unblock(target, locks, to_ts).await;
         self.snapshot_with_locks(target, request).await
     }

@@ -48,12 +48,14 @@ pub async fn run(global: &Global, space: Space<'_>, args: &WatchArgs) -> Outcome
         return on_change.follow(events).await;
     }
     // The watch itself detects a fork after this check.
-    if let Some(Moment::Version(version)) = args.since
-        && !client.history(version.timestamp()).await?.contains(version)
-    {
-        return Err(Failure::error(
-            "the version is from another cluster, or from a history that was reverted: start again with --snapshot",
-        ));
+    for moment in [args.since, args.until] {
+        if let Some(Moment::Version(version)) = moment
+            && !client.history(version.timestamp()).await?.contains(version)
+        {
+            return Err(Failure::error(
+                "the version is from another cluster, or from a history that was reverted: start again with --snapshot",
+            ));
+        }
     }
     let mut printer = Printer {
         client,
