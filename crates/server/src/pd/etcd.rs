@@ -82,24 +82,16 @@ impl PdService {
         _: Request<MemberListRequest>,
         _: Duration,
     ) -> RpcResult<MemberListResponse> {
-        let member = |(id, address): (u64, String)| {
-            let urls = vec![self.connections.url(&address)];
-            Member {
-                id,
-                name: format!("store-{id}"),
-                peer_urls: urls.clone(),
-                client_urls: urls,
-            }
-        };
-        let members = self
-            .control
-            .members_for_clients()
-            .into_iter()
-            .map(member)
-            .collect();
+        let members = self.members(0, None).members.into_iter();
+        let members = members.map(|member| Member {
+            id: member.member_id,
+            name: member.name,
+            peer_urls: member.peer_urls,
+            client_urls: member.client_urls,
+        });
         Ok(Response::new(MemberListResponse {
             header: self.etcd_header(),
-            members,
+            members: members.collect(),
         }))
     }
 }

@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use futures::{StreamExt, stream};
+use futures::{StreamExt, TryStreamExt};
 use strata_control::{Control, Origin, calls};
 use strata_proto::pdpb::{QueryRegionRequest, QueryRegionResponse};
 use tokio::sync::watch;
@@ -29,16 +29,8 @@ pub(super) fn serve(
     requests: Streaming<QueryRegionRequest>,
     mut stopping: watch::Receiver<bool>,
 ) -> QueryRegionStream {
-    let responses = stream::try_unfold(
-        (control, requests),
-        move |(control, mut requests)| async move {
-            let Some(request) = requests.message().await? else {
-                return Ok(None);
-            };
-            let response = respond(&control, origin, request).await?;
-            Ok(Some((response, (control, requests))))
-        },
-    );
+    // The transport ends the stream at the first error.
+    let responses = requests.and_then(move |request| respond(control.clone(), origin, request));
     Box::pin(responses.take_until(async move {
         // An error means that the sender was dropped because the node has stopped.
         let _ = stopping.wait_for(|stopping| *stopping).await;
@@ -46,12 +38,12 @@ pub(super) fn serve(
 }
 
 async fn respond(
-    control: &Control,
+    control: Arc<Control>,
     origin: Origin,
     request: QueryRegionRequest,
 ) -> Result<QueryRegionResponse, Status> {
     let time = control.options().forward_time;
-    await_cluster_id(control, request.header.clone(), time).await?;
+    await_cluster_id(&control, request.header.clone(), time).await?;
     let count = request.keys.len() + request.prev_keys.len() + request.ids.len();
     if count > LOOKUPS_MAX {
         return Err(Status::resource_exhausted(format!(

@@ -138,7 +138,7 @@ impl PdService {
 
     /// Builds the response that lists all members and the leader, if any. A member's fields must be
     /// identical in every response, because clients compare members.
-    fn members(&self, cluster_id: u64, leader: Option<u64>) -> GetMembersResponse {
+    pub(super) fn members(&self, cluster_id: u64, leader: Option<u64>) -> GetMembersResponse {
         let member = |(store_id, address): (u64, String)| Member {
             name: format!("store-{store_id}"),
             member_id: store_id,

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use strata_control::{Control, Origin, calls};
+use strata_control::{Control, Origin, SystemCall, calls};
 use strata_proto::rpc;
 use strata_proto::stratapb::*;
 use tonic::{Request, Response, Status};
@@ -16,8 +16,20 @@ use crate::transport::SnapshotServer;
 
 /// Adds the handlers of `StoreTransport`.
 pub(crate) fn register(handlers: &mut Handlers, control: &Arc<Control>, snapshots: SnapshotServer) {
-    handlers.unary(rpc::stores::ReportRegions, control, report_regions);
-    handlers.unary(rpc::stores::Coordinate, control, coordinate);
+    handlers.unary(
+        rpc::stores::ReportRegions,
+        control,
+        |control, request, time| {
+            serve_as_forwarded(control, calls::Report(request.into_inner()), time)
+        },
+    );
+    handlers.unary(
+        rpc::stores::Coordinate,
+        control,
+        |control, request, time| {
+            serve_as_forwarded(control, calls::Coordinate(request.into_inner()), time)
+        },
+    );
     handlers.unary(rpc::stores::Join, control, join);
     handlers.streaming(
         rpc::stores::SendSnapshot,
@@ -26,24 +38,13 @@ pub(crate) fn register(handlers: &mut Handlers, control: &Arc<Control>, snapshot
     );
 }
 
-async fn report_regions(
+/// Serves a call that only stores send. It counts as forwarded even if it lacks the forwarding
+/// header.
+async fn serve_as_forwarded<C: SystemCall>(
     control: Arc<Control>,
-    request: Request<RegionReports>,
+    call: C,
     time: Duration,
-) -> RpcResult<RegionReportsReply> {
-    // Only stores send reports, so treat every report as a forwarded call, even if it lacks the
-    // forwarding header.
-    let call = calls::Report(request.into_inner());
-    let response = control.call(call, Origin::Forwarded, time).await;
-    response.map(Response::new).map_err(status)
-}
-
-async fn coordinate(
-    control: Arc<Control>,
-    request: Request<CoordinateRequest>,
-    time: Duration,
-) -> RpcResult<CoordinateResponse> {
-    let call = calls::Coordinate(request.into_inner());
+) -> RpcResult<C::Response> {
     let response = control.call(call, Origin::Forwarded, time).await;
     response.map(Response::new).map_err(status)
 }
