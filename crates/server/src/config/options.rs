@@ -4,6 +4,7 @@
 //! depend on the data directory, which run when the directory is opened.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU16;
 use std::path::{Path, PathBuf};
 
 use strata_diagnosis::flags::Flags;
@@ -243,24 +244,18 @@ impl NodeOptions {
 /// # Errors
 /// [`NodeError::Usage`], whose message begins with `what`.
 pub fn check_address(what: &str, address: &str) -> Result<(), NodeError> {
-    if let Some((host, port)) = address.rsplit_once(':')
-        && host.contains(':')
-        && !(host.starts_with('[') && host.ends_with(']'))
-    {
+    let (host, port) = address.rsplit_once(':').unwrap_or_default();
+    if host.contains(':') && !(host.starts_with('[') && host.ends_with(']')) {
         return Err(NodeError::Usage(format!(
             "{what}{address}: an IPv6 address must be in brackets, [{host}]:{port}"
         )));
     }
-    let valid = address.rsplit_once(':').is_some_and(|(host, port)| {
-        !host.is_empty() && !host.contains('/') && port.parse::<u16>().is_ok_and(|port| port != 0)
-    });
-    if valid {
-        Ok(())
-    } else {
-        Err(NodeError::Usage(format!(
+    if host.is_empty() || host.contains('/') || port.parse::<NonZeroU16>().is_err() {
+        return Err(NodeError::Usage(format!(
             "{what}{address} is not HOST:PORT"
-        )))
+        )));
     }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -114,9 +114,10 @@ impl Setting for String {
 
 impl Setting for f64 {
     fn parse(text: &str) -> Result<Self, String> {
-        let expected = || format!("`{text}` is not a number");
-        let number: f64 = text.trim().parse().map_err(|_| expected())?;
-        number.is_finite().then_some(number).ok_or_else(expected)
+        match text.trim().parse::<f64>() {
+            Ok(number) if number.is_finite() => Ok(number),
+            _ => Err(format!("`{text}` is not a number")),
+        }
     }
 
     fn render(&self) -> String {

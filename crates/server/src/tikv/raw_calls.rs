@@ -137,7 +137,7 @@ impl RawCall for RawGetRequest {
     common!("raw_get", RawGetResponse);
 
     fn into_request_body(self, _: usize) -> Result<Option<RequestBody>, Refusal> {
-        let space = convert::space(self.context.as_ref(), &self.cf)?;
+        let space = convert::space(self.context(), &self.cf)?;
         read(ReadCommand::Get {
             space,
             key: self.key,
@@ -160,7 +160,7 @@ impl RawCall for RawGetKeyTtlRequest {
     common!("raw_get_key_ttl", RawGetKeyTtlResponse);
 
     fn into_request_body(self, _: usize) -> Result<Option<RequestBody>, Refusal> {
-        let space = convert::space(self.context.as_ref(), &self.cf)?;
+        let space = convert::space(self.context(), &self.cf)?;
         read(ReadCommand::Ttl {
             space,
             key: self.key,
@@ -183,7 +183,7 @@ impl RawCall for RawBatchGetRequest {
     common!("raw_batch_get", RawBatchGetResponse, pairs);
 
     fn into_request_body(self, max_key_bytes: usize) -> Result<Option<RequestBody>, Refusal> {
-        let space = convert::space(self.context.as_ref(), &self.cf)?;
+        let space = convert::space(self.context(), &self.cf)?;
         let mut keys = self.keys;
         keys.retain(|key| convert::can_exist(space, key, max_key_bytes));
         read(ReadCommand::BatchGet { space, keys })
@@ -205,10 +205,10 @@ impl RawCall for RawScanRequest {
     }
 
     fn into_request_body(self, _: usize) -> Result<Option<RequestBody>, Refusal> {
-        let space = convert::space(self.context.as_ref(), &self.cf).map_err(|refusal| {
+        let space = convert::space(self.context(), &self.cf).map_err(|refusal| {
             // In API v2, do not report the error in a `KvPair`. The key of such a pair would lack
             // the keyspace prefix, which would crash a Rust client.
-            match convert::is_api_v2(self.context.as_ref()) {
+            match convert::is_api_v2(self.context()) {
                 true => refusal.without_pairs(),
                 false => refusal,
             }
@@ -247,7 +247,7 @@ impl RawCall for RawBatchScanRequest {
 
     fn into_request_body(self, _: usize) -> Result<Option<RequestBody>, Refusal> {
         read(ReadCommand::BatchScan {
-            space: convert::space(self.context.as_ref(), &self.cf)?,
+            space: convert::space(self.context(), &self.cf)?,
             ranges: convert::scan_ranges(self.ranges, self.reverse),
             each_limit: self.each_limit,
             key_only: self.key_only,
@@ -268,7 +268,7 @@ impl RawCall for RawPutRequest {
     common!("raw_put", RawPutResponse);
 
     fn into_request_body(self, _: usize) -> Result<Option<RequestBody>, Refusal> {
-        let space = convert::space(self.context.as_ref(), &self.cf)?;
+        let space = convert::space(self.context(), &self.cf)?;
         let put = convert::put(self.key, self.value, self.ttl);
         write(convert::write(space, vec![put]))
     }
@@ -278,7 +278,7 @@ impl RawCall for RawBatchPutRequest {
     common!("raw_batch_put", RawBatchPutResponse);
 
     fn into_request_body(self, _: usize) -> Result<Option<RequestBody>, Refusal> {
-        let space = convert::space(self.context.as_ref(), &self.cf)?;
+        let space = convert::space(self.context(), &self.cf)?;
         let puts = convert::batch_put(self.pairs, &self.ttls, self.ttl)?;
         if puts.is_empty() {
             return Ok(None);
@@ -291,7 +291,7 @@ impl RawCall for RawDeleteRequest {
     common!("raw_delete", RawDeleteResponse);
 
     fn into_request_body(self, _: usize) -> Result<Option<RequestBody>, Refusal> {
-        let space = convert::space(self.context.as_ref(), &self.cf)?;
+        let space = convert::space(self.context(), &self.cf)?;
         write(convert::write(space, vec![convert::delete(self.key)]))
     }
 }
@@ -300,7 +300,7 @@ impl RawCall for RawBatchDeleteRequest {
     common!("raw_batch_delete", RawBatchDeleteResponse);
 
     fn into_request_body(self, _: usize) -> Result<Option<RequestBody>, Refusal> {
-        let space = convert::space(self.context.as_ref(), &self.cf)?;
+        let space = convert::space(self.context(), &self.cf)?;
         if self.keys.is_empty() {
             return Ok(None);
         }
@@ -313,7 +313,7 @@ impl RawCall for RawDeleteRangeRequest {
     common!("raw_delete_range", RawDeleteRangeResponse);
 
     fn into_request_body(self, _: usize) -> Result<Option<RequestBody>, Refusal> {
-        let space = convert::space(self.context.as_ref(), &self.cf)?;
+        let space = convert::space(self.context(), &self.cf)?;
         write(convert::delete_range(space, self.start_key, self.end_key)?)
     }
 }
@@ -322,7 +322,7 @@ impl RawCall for RawCompareAndSwapRequest {
     common!("raw_compare_and_swap", RawCompareAndSwapResponse);
 
     fn into_request_body(self, _: usize) -> Result<Option<RequestBody>, Refusal> {
-        let space = convert::space(self.context.as_ref(), &self.cf)?;
+        let space = convert::space(self.context(), &self.cf)?;
         write(convert::compare_and_swap(space, self))
     }
 
@@ -346,7 +346,7 @@ impl RawCall for RawChecksumRequest {
     common!("raw_checksum", RawChecksumResponse);
 
     fn into_request_body(self, _: usize) -> Result<Option<RequestBody>, Refusal> {
-        let space = convert::space(self.context.as_ref(), "")?;
+        let space = convert::space(self.context(), "")?;
         if self.algorithm != ChecksumAlgorithm::Crc64Xor as i32 {
             return Err(Refusal::text(format!(
                 "checksum algorithm {} is not supported",

@@ -2,7 +2,6 @@
 //! within a fixed time.
 
 use std::collections::VecDeque;
-use std::future::Future;
 use std::pin::Pin;
 use std::task::Context;
 use std::time::{Duration, Instant};
