@@ -35,7 +35,8 @@ pub(super) struct Measured {
 pub(super) struct Measurer {
     backend: Backend,
     process: ProcessCollector,
-    latest: Arc<Mutex<Measured>>,
+    /// The latest measurements, shared with their readers.
+    pub(super) latest: Arc<Mutex<Measured>>,
 }
 
 impl Measurer {
@@ -54,11 +55,6 @@ impl Measurer {
             process: ProcessCollector::for_self(),
             latest: Arc::new(Mutex::new(latest)),
         }
-    }
-
-    /// Returns a shared handle to the latest measurements.
-    pub(super) fn latest(&self) -> Arc<Mutex<Measured>> {
-        self.latest.clone()
     }
 
     /// Takes new measurements.

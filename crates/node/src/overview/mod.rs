@@ -161,7 +161,7 @@ impl Overview {
             let check = move || monitor.check(Duration::from_millis(wall_clock_ms()));
             tasks.push(every_second("certificates", stopping.clone(), check)?);
         }
-        let latest = measurer.latest();
+        let latest = measurer.latest.clone();
         let measuring = every_second("measure", stopping.clone(), move || measurer.measure())?;
         let overview = self.clone();
         let mut builder = SummaryBuilder::new(backend.clone(), sources, latest);

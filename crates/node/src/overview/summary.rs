@@ -83,7 +83,8 @@ impl SummaryBuilder {
     fn build(&mut self, replicas: &Replicas) -> NodeSummary {
         let mut basic = summarize(&self.backend.control, replicas);
         let (leaderless, _) = replicas.leaderless(basic.connectivity.as_ref());
-        let figures = self.figures(basic.figures.unwrap_or_default(), replicas, leaderless);
+        let (figures, transactions) =
+            self.figures(basic.figures.unwrap_or_default(), replicas, leaderless);
         for lag in &mut basic.lagging {
             lag.snapshots_sent = self.backend.network.snapshots.of_region(lag.region_id).sent;
         }
@@ -102,7 +103,7 @@ impl SummaryBuilder {
             busy_region: control.reports().busy_region().map(summarise),
             key_load: Some(self.backend.host.load.last_period()),
             certificate: certificates.map(|monitor| monitor.report()),
-            transactions: self.transactions(),
+            transactions,
             gc: transactions::gc(&self.backend),
             slow: Some(SlowRequests {
                 requests: self
@@ -121,14 +122,13 @@ impl SummaryBuilder {
         }
     }
 
-    /// Returns the transaction rates over the same window as the latest [`Self::figures`].
-    fn transactions(&self) -> Option<TxnFigures> {
-        let (first, last) = (self.counted.front()?, self.counted.back()?);
-        let seconds = last.at.duration_since(first.at).as_secs_f64().max(0.001);
-        transactions::figures(&self.backend.txn, first.txn, last.txn, seconds)
-    }
-
-    fn figures(&mut self, basic: NodeFigures, replicas: &Replicas, leaderless: u64) -> NodeFigures {
+    /// Returns the figures of the node and of its transactions, with rates over the same window.
+    fn figures(
+        &mut self,
+        basic: NodeFigures,
+        replicas: &Replicas,
+        leaderless: u64,
+    ) -> (NodeFigures, Option<TxnFigures>) {
         let measured = *self.measured.lock();
         let (metrics, store) = (&self.backend.metrics, self.backend.store.metrics());
         let now = Counted {
@@ -196,7 +196,8 @@ impl SummaryBuilder {
         ] {
             gauge.set(value);
         }
-        figures
+        let transactions = transactions::figures(&self.backend.txn, first.txn, last.txn, seconds);
+        (figures, transactions)
     }
 }
 
