@@ -34,7 +34,6 @@ mod startup;
 mod superseded;
 mod systemd;
 
-use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -363,7 +362,10 @@ impl Node {
 
     fn start_tasks(&mut self, options: &NodeOptions) {
         let Backend {
-            network, control, ..
+            network,
+            control,
+            scrubber,
+            ..
         } = &self.backend;
         network.start(self.store.handle(), control.clone(), self.stop.subscribe());
         let (connector, txn) = (
@@ -371,17 +373,13 @@ impl Node {
             self.backend.txn.clone(),
         );
         let mut tasks = control.tasks();
-        tasks.push(join::discover(control.clone(), connector, options.seeds()).boxed());
-        tasks.push(overview::share(self.overview.clone()).boxed());
-        tasks.push(overview::watch_usage(self.overview.clone(), control.clone()).boxed());
-        tasks.push(async move { txn.collect_garbage().await }.boxed());
-        tasks.push(
-            self.backend
-                .scrubber
-                .clone()
-                .run(self.logger.clone())
-                .boxed(),
-        );
+        tasks.extend([
+            join::discover(control.clone(), connector, options.seeds()).boxed(),
+            overview::share(self.overview.clone()).boxed(),
+            overview::watch_usage(self.overview.clone(), control.clone()).boxed(),
+            async move { txn.collect_garbage().await }.boxed(),
+            scrubber.clone().run(self.logger.clone()).boxed(),
+        ]);
         tasks.into_iter().for_each(|task| self.spawn(task));
     }
 

@@ -112,7 +112,6 @@ pub(crate) fn open(
 ) -> Result<Opened<DiskEngine>, NodeError> {
     // Ignore a failure here: the engines may still open, and `file_limit::fit` logs it later.
     let _ = file_limit::raise();
-    let initial: Vec<u64> = options.initial_cluster.keys().copied().collect();
     let mut settings = engine_options(&options.config);
     settings.small_disk_bytes = small_disk_bytes;
     let mut dir = DataDir::open(&options.data_dir, &settings, &expected_identity(options))
@@ -132,7 +131,7 @@ pub(crate) fn open(
         if is_exposed {
             crate::closed::check_exposed(options)?;
         }
-        let (ident, layout) = new_ident(options, &initial)?;
+        let (ident, layout) = new_ident(options)?;
         dir.bootstrap(&ident, &layout).map_err(refused)?;
         mark_new_cluster(dir.engines()).map_err(NodeError::Refused)?;
     }
@@ -187,16 +186,14 @@ pub(super) fn unreadable_records(reason: String) -> NodeError {
 
 /// Returns the identity and layout for a store of a new cluster. Apart from the random incarnation,
 /// they depend only on the options.
-fn new_ident(
-    options: &NodeOptions,
-    initial: &[u64],
-) -> Result<(StoreIdent, Vec<Region>), NodeError> {
+fn new_ident(options: &NodeOptions) -> Result<(StoreIdent, Vec<Region>), NodeError> {
     let token = options
         .cluster_token
         .as_deref()
         .unwrap_or(DEFAULT_CLUSTER_TOKEN);
+    let initial: Vec<u64> = options.initial_cluster.keys().copied().collect();
     let spec = ClusterSpec::new(
-        initial,
+        &initial,
         token,
         options.region_count(),
         options.replica_count()?,

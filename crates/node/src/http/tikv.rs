@@ -2,7 +2,6 @@
 //! the health, and the TiKV and PD settings that have an equivalent in StrataKV.
 
 use axum::extract::State;
-use axum::http::StatusCode;
 use axum::response::Response;
 use serde_json::{Value, json};
 use strata_control::{Condition, Diagnosis, Verdict, calls};
@@ -10,7 +9,7 @@ use strata_proto::pdpb::{Member, ScanRegionsRequest};
 use strata_proto::stratapb::StatusRequest;
 use tonic::Request;
 
-use super::{Shared, refuse, relay, response};
+use super::{Shared, relay, response};
 use strata_server::TIKV_VERSION;
 use strata_server::config::{Config, Setting};
 
@@ -28,13 +27,10 @@ pub(super) async fn health(State(state): Shared) -> Response {
     let status = state
         .tools
         .status(Request::new(StatusRequest {}), state.scheduler_time());
-    match tokio::try_join!(members, status) {
-        Ok((found, _)) => response(members_health(
-            &found.into_inner().members,
-            &state.control.diagnosis(),
-        )),
-        Err(status) => refuse(StatusCode::SERVICE_UNAVAILABLE, status.message()),
-    }
+    let result = tokio::try_join!(members, status).map(|(found, _)| found);
+    relay(result, |found| {
+        members_health(&found.members, &state.control.diagnosis())
+    })
 }
 
 fn members_health(members: &[Member], diagnosis: &Diagnosis) -> Value {

@@ -1,7 +1,5 @@
 //! The region page.
 
-use std::future::Future;
-use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::{Path, State as Extracted};
@@ -110,7 +108,7 @@ pub(in crate::http) async fn region(
     response(StatusCode::OK, frame(Root::Above, &title, content))
 }
 
-fn of_region(state: &Arc<HttpState>, region: &Region, leader: Option<&Peer>, sight: Sight) -> Html {
+fn of_region(state: &HttpState, region: &Region, leader: Option<&Peer>, sight: Sight) -> Html {
     let names = &state.overview.evaluation().key_names;
     html! {
         dl {
