@@ -52,12 +52,11 @@ fn parse_bytes(text: &str) -> Option<u64> {
 
 impl Setting for Duration {
     fn parse(text: &str) -> Result<Self, String> {
-        let expected = || {
+        parse_duration(text.trim()).ok_or_else(|| {
             format!(
                 "`{text}` is not a duration such as 200ms, 1.5s, 1h30m or 7d (days take no fraction)"
             )
-        };
-        parse_duration(text.trim()).ok_or_else(expected)
+        })
     }
 
     fn render(&self) -> String {
@@ -73,8 +72,9 @@ impl Setting for Duration {
 
 impl Setting for Size {
     fn parse(text: &str) -> Result<Self, String> {
-        let expected = || format!("`{text}` is not a size such as 100B, 512KiB or 8MiB");
-        parse_bytes(text.trim()).map(Size).ok_or_else(expected)
+        parse_bytes(text.trim())
+            .map(Size)
+            .ok_or_else(|| format!("`{text}` is not a size such as 100B, 512KiB or 8MiB"))
     }
 
     fn render(&self) -> String {

@@ -23,10 +23,10 @@ impl FoundRegions {
         FoundRegions {
             regions: Vec::new(),
             ids: BTreeSet::new(),
-            limit: usize::try_from(limit)
-                .ok()
-                .filter(|limit| *limit > 0)
-                .unwrap_or(usize::MAX),
+            limit: match limit {
+                1.. => limit as usize,
+                _ => usize::MAX,
+            },
             require_coverage,
             gap: false,
         }
@@ -44,7 +44,7 @@ impl FoundRegions {
     /// Adds the regions found by scanning `range`.
     pub(super) fn add(&mut self, range: &KeyRange, found: Vec<Region>) {
         let limit = self.next_limit().unwrap_or(0);
-        let cut = usize::try_from(limit).is_ok_and(|limit| limit > 0 && found.len() >= limit);
+        let cut = limit > 0 && found.len() >= limit as usize;
         self.gap |= leaves_gap(range, &found, cut);
         for region in found {
             let id = region.region.as_ref().map_or(0, |region| region.id);
