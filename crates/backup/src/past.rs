@@ -121,10 +121,10 @@ async fn named_since(
     if keyspace.id == 0 || later.is_empty() {
         return Ok(created);
     }
-    let mut others = match cluster.raw.admin().access(false).await {
+    let mut others = match cluster.policy().await {
         // Only administrators may list deleted keyspaces.
-        Err(strata_client::Error::Refused { .. }) => return Ok(created),
-        response => response?.policy.unwrap_or_default().keyspaces,
+        Err(Error::Client(strata_client::Error::Refused { .. })) => return Ok(created),
+        policy => policy?.keyspaces,
     };
     others.retain(|other| other.name == keyspace.name && other.id != keyspace.id);
     let keys = KeyRanges::new(

@@ -89,10 +89,10 @@ pub(crate) fn record(header: &mut ArchiveHeader, policy: &AccessPolicy) {
     let (scope, deleted) = (Scope::of(header), deleted_ids(policy));
     let has_keyspace = |id: u32| scope.has_keyspace(id) && !deleted.contains(&id);
     let overlaps = |grant: &Grant| match &grant.keys {
-        Some(Keys::Prefix(prefix)) => {
-            scope.keyspace_id.is_none()
-                && (prefix.starts_with(scope.prefix) || scope.prefix.starts_with(prefix))
-        }
+        Some(Keys::Prefix(prefix)) => scope.overlaps(&UsageScope {
+            keyspace_id: None,
+            prefix: prefix.clone(),
+        }),
         Some(Keys::KeyspaceId(id)) => has_keyspace(*id),
         None => false,
     };

@@ -5,7 +5,7 @@ use std::io::{Read, Seek, SeekFrom};
 use bytes::Bytes;
 use prost::Message;
 use strata_keys::range_contains;
-use strata_proto::stratapb::{ArchiveHeader, ArchiveTrailer, StoredPair, Version1Use};
+use strata_proto::stratapb::{ArchiveHeader, ArchiveTrailer, Version1Use};
 
 use super::frame::{self, BLOCK, Frames, HEADER, PREAMBLE_BYTES, TRAILER};
 use super::{ArchiveError, Block, Summary, Tally, version};
@@ -92,14 +92,17 @@ impl<R: Read> Reader<R> {
         }
         // Reject keys outside the header's range, because a restore checks only that range of the
         // target cluster for existing data.
-        let contradiction = || corrupt("a key contradicts the header");
         let range = block.space.range(Scope::of(&self.header));
-        let (start, end) = range.ok_or_else(contradiction)?;
-        let belongs = |pair: &StoredPair| range_contains(&start, &end, &pair.key);
+        let covers_block = |(start, end): (Bytes, Bytes)| {
+            block
+                .pairs
+                .iter()
+                .all(|pair| range_contains(&start, &end, &pair.key))
+        };
         let has_space =
             block.space != Space::TxnV1 || self.header.api_v1() == Version1Use::Transactional;
-        if !has_space || !block.pairs.iter().all(belongs) {
-            return Err(contradiction());
+        if !has_space || !range.is_some_and(covers_block) {
+            return Err(corrupt("a key contradicts the header"));
         }
         self.blocks += 1;
         Ok(Some(block))

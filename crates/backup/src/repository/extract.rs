@@ -23,7 +23,7 @@ use crate::archive::{ArchiveError, Writer};
 use crate::cluster::Cluster;
 use crate::policy::is_live;
 use crate::restore::{
-    blocking_restore, command_hash, id_of, incomplete_restores, keyspace_of, target_id,
+    command_hash, id_of, incomplete_restores, is_being_restored, keyspace_of, target_id,
 };
 use crate::space::{Scope, SpaceExt};
 use crate::{Error, Progress, Result, Selection, Space, Stage, Time};
@@ -85,10 +85,7 @@ impl Repository {
         let Ok(part) = crate::narrow(&header, selection) else {
             return Ok(());
         };
-        if blocking_restore(&cluster, Scope::of(&part))
-            .await?
-            .is_some()
-        {
+        if is_being_restored(&cluster, Scope::of(&part)).await? {
             return Ok(());
         }
         cluster.check_empty(Scope::of(&part)).await
@@ -171,7 +168,7 @@ impl Repository {
             ));
         } else if matches!(at, Some(Moment::Time(Time::Ago(_))))
             && marker_id.is_none()
-            && blocking_restore(&cluster, with_raw).await?.is_none()
+            && !is_being_restored(&cluster, with_raw).await?
         {
             options.progress.note(&format!(
                 "the time is {}: to repeat or resume this restore, use --at {timestamp}",

@@ -103,13 +103,10 @@ async fn remove_deleted(
     Ok(restores)
 }
 
-/// Returns an incomplete restore of any key in `scope`.
-pub(crate) async fn blocking_restore(
-    cluster: &Cluster,
-    scope: Scope<'_>,
-) -> Result<Option<ScopedRestore>> {
+/// Returns whether an incomplete restore covers any key in `scope`.
+pub(crate) async fn is_being_restored(cluster: &Cluster, scope: Scope<'_>) -> Result<bool> {
     let mut restores = incomplete_restores(cluster).await?.into_iter();
-    Ok(restores.find(|restore| overlap(&restore.ranges, &scope.ranges())))
+    Ok(restores.any(|restore| overlap(&restore.ranges, &scope.ranges())))
 }
 
 /// Identifies a command that restores a time from a repository, or with the ID 0 from the cluster.

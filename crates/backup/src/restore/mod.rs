@@ -53,7 +53,7 @@ pub use diff::{Change, Differences};
 use marker::Marker;
 pub use marker::{Abandoned, abandon};
 pub(crate) use marker::{
-    blocked_by, blocking_restore, command_hash, id_of, incomplete_restores, is_copy, keyspace_of,
+    blocked_by, command_hash, id_of, incomplete_restores, is_being_restored, is_copy, keyspace_of,
 };
 pub use overwrite::{Overwritten, overwrite};
 use part::Part;

@@ -80,14 +80,12 @@ impl QuotaUsage {
         part: &ArchiveHeader,
         progress: &dyn Progress,
     ) -> Result<()> {
-        let (
-            name,
-            Quota {
-                limit_bytes,
-                is_exceeded,
-                ..
-            },
-        ) = (&self.name, self.quota.clone());
+        let name = &self.name;
+        let Quota {
+            limit_bytes,
+            is_exceeded,
+            ..
+        } = self.quota;
         if !self.has_puts.get() {
             return Ok(());
         }

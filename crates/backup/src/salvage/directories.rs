@@ -209,12 +209,11 @@ impl Directories {
                 raft: &*dir.raft,
                 snapshots: dir.snapshots.clone(),
             });
-            header.cluster_id = dir.ident.cluster_id;
             if decisions.v1() != Version1Use::Undecided {
                 header.api_v1 = decisions.v1;
             }
             let shown = strata_scheduler::client_cluster_id(decisions, &dir.ident);
-            header.cluster_id = shown.unwrap_or(header.cluster_id);
+            header.cluster_id = shown.unwrap_or(dir.ident.cluster_id);
         }
         if (self.opened.iter()).all(|directory| directory.lacks_decisions) {
             progress.warn("no directory has a readable list of keyspaces and users: the archive holds the data of keyspaces without their names");

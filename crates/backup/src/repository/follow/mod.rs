@@ -32,7 +32,7 @@ use super::status::{View, note_damage};
 use super::{Name, Repository, between, date};
 use crate::cluster::Cluster;
 use crate::policy::find_live;
-use crate::restore::blocking_restore;
+use crate::restore::is_being_restored;
 use crate::space::Scope;
 use crate::{Error, Progress, Result, Selection};
 use source::Live;
@@ -117,10 +117,7 @@ async fn connect(
             .keyspaces
             .extend((keyspace.id != 0).then_some(keyspace));
     }
-    if blocking_restore(&cluster, Scope::of(&identity))
-        .await?
-        .is_some()
-    {
+    if is_being_restored(&cluster, Scope::of(&identity)).await? {
         options.progress.warn("a restore is incomplete: until it has finished, the backup holds only part of its data");
     }
     let least = if options.once {

@@ -138,8 +138,7 @@ impl Source for Live {
         if known == Version1Use::Undecided && header.keyspace_id.is_none() {
             header.set_api_v1(self.cluster.api_v1().await?);
         }
-        let access = self.cluster.raw.admin().access(false).await?;
-        policy::record(&mut header, &access.policy.unwrap_or_default());
+        policy::record(&mut header, &self.cluster.policy().await?);
         match self.identity.keyspaces.first() {
             Some(only) if header.keyspaces.is_empty() => Err(Error::NoKeyspace(only.name.clone())),
             _ => Ok(header),
