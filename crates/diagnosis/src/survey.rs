@@ -491,9 +491,8 @@ pub async fn survey(
         .iter()
         .filter(|at| all.foreign.contains(*at) && !best.unreachable.contains_key(*at))
         .filter_map(error_of);
-    best.warnings.extend(Vec::from_iter(
-        foreign.map(|error| error + ", and is not shown"),
-    ));
+    best.warnings
+        .extend(foreign.map(|error| error + ", and is not shown"));
     Ok(best)
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Finding, Kind, NodeView, finding};
+use super::{Finding, Kind, NodeView, combined, finding};
 
 /// Maximum number of refusals that the finding names.
 const STRANGERS_NAMED_MAX: usize = 8;
@@ -31,14 +31,11 @@ pub(super) fn add(nodes: &[NodeView], found: &mut Vec<Finding>) {
         strangers.extend(summary.strangers.iter().map(String::as_str));
         subjects.extend(summary.ambiguous_names.iter().map(String::as_str));
     }
-    if !strangers.is_empty() {
-        let cause = Vec::from_iter(strangers.into_iter().take(STRANGERS_NAMED_MAX)).join("; ");
-        found.push(finding(
-            Kind::CopyRefused,
-            None,
-            cause.replace(char::is_control, " "),
-        ));
-    }
+    let causes = strangers
+        .into_iter()
+        .take(STRANGERS_NAMED_MAX)
+        .map(|cause| cause.replace(char::is_control, " "));
+    found.extend(combined(Kind::CopyRefused, causes));
     let is_open = |node: &&NodeView| node.summary.as_ref().is_some_and(|it| it.is_open);
     if let Some(node) = nodes.iter().find(is_open) {
         let id = node.store_id;

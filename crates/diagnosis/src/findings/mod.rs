@@ -455,11 +455,9 @@ fn check_cluster(nodes: &[NodeView], names: &KeyNames, found: &mut Vec<Finding>)
         let summary = node.summary.as_ref()?;
         Some((node.store_id, summary))
     });
-    let figures = reports
-        .clone()
-        .filter_map(|(_, summary)| summary.figures.as_ref());
+    let summaries = reports.clone().map(|(_, summary)| summary);
     let (mut elections, mut leaders, mut most) = (0u64, 0u64, 1);
-    for figures in figures {
+    for figures in summaries.clone().flat_map(|summary| &summary.figures) {
         elections = elections.saturating_add(figures.elections_lately);
         leaders = leaders.saturating_add(figures.leaders);
         most = figures.regions.max(most);
@@ -472,10 +470,11 @@ fn check_cluster(nodes: &[NodeView], names: &KeyNames, found: &mut Vec<Finding>)
         let cause = format!("{elections} elections in five minutes for {regions} regions");
         found.push(finding(Kind::LeadersChange, None, cause));
     }
-    let summaries = reports.clone().map(|(_, summary)| summary);
     found.extend(hot_range(reports.clone(), names));
-    found.extend(newest_gc(summaries.clone()).and_then(|gc| transactions::gc_held_up(gc, names)));
-    found.extend(newest_gc(summaries.clone()).and_then(backups::behind));
+    if let Some(gc) = newest_gc(summaries.clone()) {
+        found.extend(transactions::gc_held_up(gc, names));
+        found.extend(backups::behind(gc));
+    }
     found.extend(summaries.clone().find_map(backups::incomplete_restore));
     found.extend(transactions::timestamps_ahead(reports.clone()));
     found.extend(summaries.clone().find_map(zones::badly_placed));

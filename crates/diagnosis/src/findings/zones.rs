@@ -44,10 +44,8 @@ pub(super) fn add(summary: &NodeSummary, found: &mut Vec<Finding>) {
         [Kind::BadlyPlaced, Kind::ReplicasMissing].contains(&other.kind)
             || !other.kind.is_tolerable()
     });
-    if let Some(zones) = topology
-        .survival
-        .as_ref()
-        .and_then(|survival| survival.zones.as_ref())
+    if let Some(survival) = &topology.survival
+        && let Some(zones) = &survival.zones
         && let Some(worst) = zones.critical.first()
         && zones.count > 1
         && !is_explained

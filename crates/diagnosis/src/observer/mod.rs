@@ -151,9 +151,8 @@ impl Observer {
     /// wrong. It may even have the wrong ID, so it is recognised by its address.
     pub fn on_refused_summary(&mut self, summary: NodeSummary) {
         let address = flags::advertised(&summary.flags);
-        let others = self.nodes.iter_mut().filter(|(id, _)| **id != self.own_id);
-        let mut nodes = others.map(|(_, known)| known);
-        if let Some(known) = nodes.find(|known| Some(&known.address) == address) {
+        let mut others = self.nodes.iter_mut().filter(|(id, _)| **id != self.own_id);
+        if let Some((_, known)) = others.find(|(_, known)| Some(&known.address) == address) {
             known.refused = Some(summary);
         }
     }
@@ -271,11 +270,10 @@ impl Observer {
             self.findings.push(finding);
         }
         arrange(&mut self.findings);
-        let events = &mut self.events;
         self.since.retain(|(kind, _), since| {
             let stays = now < since.seen + PAUSE_MAX;
             if !stays && let Some(cause) = &since.reported {
-                note(events, at_ms, format!("resolved: {cause}")).kind = Some(*kind);
+                note(&mut self.events, at_ms, format!("resolved: {cause}")).kind = Some(*kind);
             }
             stays
         });
