@@ -179,22 +179,28 @@ def large_values(cluster: Trainee) -> None:
 
 def snapshots(cluster: Trainee) -> None:
     """Stops a follower until the log that it lacks is compacted, and restarts it."""
-    region = wait_for("the regions", cluster.regions, HANG_SECONDS)[0]
-    follower = (region["leader_store_id"] or 0) % NODES + 1
+    def first_region(field: str) -> int:
+        return int(wait_for("the regions", cluster.regions, HANG_SECONDS)[0][field] or 0)
+
+    follower = first_region("leader_store_id") % NODES + 1
     others = [node for node in cluster.processes if node != follower]
 
     def index(node: int, name: str) -> int:
-        path = f"/debug/regions/{region['region_id']}"
+        path = f"/debug/regions/{region_id}"
         return int(json.loads(wait_for(path, lambda: cluster.get(node, path), HANG_SECONDS))[name])
 
     def is_compacted() -> bool:
         return all(index(node, "truncated_index") > missing for node in others)
 
     cluster.stop(follower)
-    cluster.rust("put", 4, 100, "--single-region")
-    missing = max(index(node, "applied_index") for node in others)
-    # Single puts, so that each is an entry of the log. Twice the limit, in case the follower seems live.
-    cluster.rust("put", 1, 2 * LOG_ENTRIES + 100, "--single-region")
+    region_id = missing = 0
+    # The region may have grown enough to split meanwhile. The loads then write to a new first region.
+    while region_id != (first := first_region("region_id")):
+        region_id = first
+        cluster.rust("put", 4, 100, "--single-region")
+        missing = max(index(node, "applied_index") for node in others)
+        # Single puts, so that each is an entry of the log. Twice the limit, in case the follower seems live.
+        cluster.rust("put", 1, 2 * LOG_ENTRIES + 100, "--single-region")
     wait_for("the log to be compacted", is_compacted, HANG_SECONDS, 0.5)
     with cluster.raising("strata_snapshots_received_total"):
         cluster.start(follower)
