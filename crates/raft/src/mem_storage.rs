@@ -20,6 +20,8 @@ struct Core {
     truncated: EntryId,
     entries: Vec<Entry>,
     snapshot: Snapshot,
+    /// Number of upcoming `snapshot` calls that return "temporarily unavailable".
+    unavailable_snapshots: u32,
 }
 
 /// Log, hard state, conf state and snapshot in memory.
@@ -157,6 +159,11 @@ impl MemStorage {
     pub fn kept_snapshot(&self) -> Snapshot {
         self.lock().snapshot.clone()
     }
+
+    /// Makes the next `times` calls of `snapshot` return "temporarily unavailable".
+    pub fn make_snapshot_unavailable(&self, times: u32) {
+        self.lock().unavailable_snapshots = times;
+    }
 }
 
 impl Core {
@@ -216,7 +223,11 @@ impl Storage for MemStorage {
     }
 
     fn snapshot(&self, request_index: Index, _to: PeerId) -> Result<Snapshot, StorageError> {
-        let core = self.lock();
+        let mut core = self.lock();
+        if core.unavailable_snapshots > 0 {
+            core.unavailable_snapshots -= 1;
+            return Err(StorageError::SnapshotTemporarilyUnavailable);
+        }
         if core.snapshot_index() == 0 || core.snapshot_index() < request_index {
             return Err(StorageError::SnapshotTemporarilyUnavailable);
         }

@@ -79,6 +79,11 @@ impl Inflights {
         }
     }
 
+    /// Frees the oldest append.
+    pub fn free_first(&mut self) {
+        self.sent.pop_front();
+    }
+
     /// Empties the window.
     pub fn clear(&mut self) {
         self.sent.clear();
@@ -103,7 +108,7 @@ mod tests {
         assert_eq!(window.len(), 1);
         assert!(!window.is_full());
         window.add(10);
-        window.free_to(9);
+        window.free_first();
         assert_eq!(window.len(), 1);
         window.free_to(10);
         assert!(window.is_empty());
