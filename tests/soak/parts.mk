@@ -46,11 +46,11 @@ soak-repeat-ci:
 	scripts/build-old-release.sh $(LATEST)
 	$(ALONE) $(WITH_SERVER) default --test ci
 
-soak-backup: TOOLS = minio
-soak-cluster: TOOLS = chromium
-soak-http: TOOLS = curl openssl nginx haproxy go java openapi-generator
+soak-backup: SOAK_TOOLS = minio
+soak-cluster: SOAK_TOOLS = chromium
+soak-http: SOAK_TOOLS = curl openssl nginx haproxy go java openapi-generator
 soak-backup soak-cluster soak-disks soak-http:
-	scripts/test-tools.sh $(TOOLS)
+	scripts/test-tools.sh $(SOAK_TOOLS)
 	$(SOAK) $(WITH_SERVER) default --test $@
 
 soak-latency: setup-tests $(OPTIMIZED)

@@ -51,7 +51,11 @@ fn nemesis_wall_clock_jumps_cause_no_violation() {
 /// leaders are isolated.
 #[test]
 fn nemesis_clock_drift_within_the_limit_causes_no_violation() {
-    run_nemesis(timed(), async |nemesis| {
+    let options = NemesisOptions {
+        environment: vec![("STRATA_RAFT_READ_MODE".into(), "lease".into())],
+        ..timed()
+    };
+    run_nemesis(options, async |nemesis| {
         for _ in 0..4 {
             for id in nemesis.ids() {
                 let rate = nemesis.random.random_range(-DRIFT_PPM..=DRIFT_PPM);

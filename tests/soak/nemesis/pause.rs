@@ -4,7 +4,7 @@
 use std::time::Duration;
 use strata_tests::nemesis::{NemesisOptions, run_nemesis};
 
-/// Duration of a pause. It is longer than a lease (360 ms) and an election (800 ms) together.
+/// Duration of a pause. It is longer than an election (800 ms).
 const STOPPED: Duration = Duration::from_millis(1500);
 
 #[test]
@@ -16,8 +16,7 @@ fn nemesis_cluster_survives_pausing_a_follower_or_a_majority() {
             let follower = nemesis.pick(&others);
             nemesis.pause(follower);
             if round % 2 == 1 {
-                // Pause the leader too, so that no majority is running. The leader's lease expires
-                // during the pause.
+                // Pause the leader too, so that no majority is running.
                 nemesis.last(Duration::from_millis(100)).await;
                 nemesis.pause(leader);
             }
