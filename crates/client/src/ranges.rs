@@ -25,7 +25,7 @@ use strata_proto::kvrpcpb;
 const PAGE_ROWS_FIRST: usize = 64;
 /// Maximum number of rows in the first page of a scan, for a client that has scanned before. Such a
 /// client estimates the number from the row size of its previous scan.
-const PAGE_ROWS_ESTIMATED_MAX: usize = 1024;
+pub(crate) const PAGE_ROWS_ESTIMATED_MAX: usize = 1024;
 /// Maximum number of rows in a page.
 const PAGE_ROWS_MAX: usize = 4096;
 /// Maximum number of concurrent reads of TTLs.

@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 use strata_proto::kvrpcpb::DiskFullOpt;
 
@@ -41,6 +42,8 @@ struct Shared {
     hints: Hints,
     history: HistoryCache,
     turns: Turns,
+    /// The row limit that the latest scan of values has arrived at, or 0.
+    page_rows: AtomicUsize,
 }
 
 impl TxnClient {
@@ -117,6 +120,10 @@ impl TxnClient {
         &self.shared.turns
     }
 
+    pub(super) fn page_rows(&self) -> &AtomicUsize {
+        &self.shared.page_rows
+    }
+
     pub(super) fn hints(&self) -> &Hints {
         &self.shared.hints
     }
@@ -163,6 +170,7 @@ pub fn with_backend(backend: Arc<dyn Backend>, options: Options) -> TxnClient {
         hints: Hints::default(),
         history: HistoryCache::default(),
         turns: Turns::default(),
+        page_rows: AtomicUsize::new(0),
     };
     TxnClient {
         shared: Arc::new(shared),

@@ -188,15 +188,15 @@ pub async fn begin_read(
     mut named_since: u64,
 ) -> TxnResult<PastRead> {
     let range = client.api.feed_range(range)?;
-    if client
-        .api
-        .keyspace()
-        .is_some_and(|keyspace| keyspace != Keyspace::DEFAULT)
-    {
-        let history = Continuity::new(client).check(client, true).await?;
-        named_since = named_since.max(history.keyspace_since_ts);
-    }
-    let list = list_erasures(client, 0).await?;
+    let find_creation = async {
+        if client.api.keyspace().unwrap_or(Keyspace::DEFAULT) != Keyspace::DEFAULT {
+            let history = Continuity::new(client).check(client, true).await?;
+            named_since = named_since.max(history.keyspace_since_ts);
+        }
+        TxnResult::Ok(())
+    };
+    let (found, list) = futures::future::join(find_creation, list_erasures(client, 0)).await;
+    let list = found.and(list)?;
     let now = client.timestamp().await?;
     let mut read = PastRead {
         client: client.clone(),

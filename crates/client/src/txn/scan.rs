@@ -9,12 +9,14 @@ use super::keys::{KeyRange, V2_ALL_END, decode, encode};
 use super::snapshot::take_errors;
 use super::{Item, Snapshot, TxnClient, TxnError, TxnResult};
 use crate::error::first_line;
-use crate::ranges::{PAGE_BYTES_MAX, check_page, page_rows, successor};
+use crate::ranges::{PAGE_BYTES_MAX, PAGE_ROWS_ESTIMATED_MAX, check_page, page_rows, successor};
 use crate::{Route, Scan};
 use bytes::Bytes;
+use std::sync::atomic::Ordering::Relaxed;
 use strata_proto::kvrpcpb;
 
-/// Row limit for the first page of a scan.
+/// Row limit for the first page of a scan. It is higher if the client's previous scan found small rows,
+/// so that a caller that pages through a range needs one request for each of its pages.
 const PAGE_ROWS_FIRST: usize = 256;
 
 /// Returns the position at which a scan of a range starts.
@@ -94,6 +96,7 @@ impl Snapshot {
     /// [`TxnError::InvalidArgument`] if the end key precedes the start key.
     pub fn pages(&self, scan: Scan) -> TxnResult<Pages<'_>> {
         let range = self.client.api.range(&scan.start, &scan.end)?;
+        let remembered = self.client.page_rows().load(Relaxed);
         Ok(Pages {
             snapshot: self,
             whole_range: kvrpcpb::KeyRange {
@@ -102,7 +105,7 @@ impl Snapshot {
             },
             range,
             left: scan.limit.unwrap_or(usize::MAX),
-            page_rows: PAGE_ROWS_FIRST,
+            page_rows: remembered.clamp(PAGE_ROWS_FIRST, PAGE_ROWS_ESTIMATED_MAX),
             locks: Vec::new(),
             scan,
         })
@@ -167,7 +170,7 @@ impl Pages<'_> {
                 Ok(Some(page)) => page,
                 Ok(None) => continue,
                 Err(TxnError::TooLarge) if limit > 1 => {
-                    self.page_rows = limit / 2;
+                    self.page_rows = PAGE_ROWS_FIRST.min(limit / 2);
                     continue;
                 }
                 Err(error) => return Err(error),
@@ -193,6 +196,10 @@ impl Pages<'_> {
                     false => self.range.start = successor(&last.key),
                 }
                 self.page_rows = next_page_rows(self.page_rows, &page.pairs);
+                if !self.scan.keys_only {
+                    let remembered = self.snapshot.client.page_rows();
+                    remembered.store(self.page_rows, Relaxed);
+                }
             }
             if self.locks.is_empty() && is_last {
                 match rest {

@@ -124,6 +124,7 @@ macro_rules! key_error {
 mod conditional;
 mod kv;
 mod lock_timeout;
+mod scan;
 
 fn lost() -> Reply {
     Err(Failure::Unknown("lost".into()))
