@@ -71,7 +71,7 @@ impl Lines {
 
     /// Prints the lines so far.
     pub fn flush(&mut self) -> Outcome {
-        write_out(std::mem::take(&mut self.0).as_bytes())
+        write_out(self.0.drain(..).as_str().as_bytes())
     }
 }
 

@@ -61,6 +61,7 @@ pub async fn run(global: &Global, space: Space<'_>, args: &WatchArgs) -> Outcome
         client,
         hex: space.hex,
         lines: output::Lines::default(),
+        latest: Default::default(),
     };
     if args.snapshot {
         let snapshot = client.snapshot(now);
@@ -140,13 +141,15 @@ struct Line<'a> {
     r#type: &'a str,
     #[serde(skip_serializing_if = "Option::is_none")]
     value: Option<Json<'a>>,
-    version: String,
+    version: &'a str,
 }
 
 struct Printer<'a> {
     client: &'a TxnClient,
     hex: bool,
     lines: output::Lines,
+    /// The timestamp of the last line, and the text of its version.
+    latest: (Option<Timestamp>, String),
 }
 
 impl Printer<'_> {
@@ -173,7 +176,11 @@ impl Printer<'_> {
             _ => return Ok(()),
         };
         (line.r#type, line.ts) = (kind, ts.version());
-        line.version = self.version(*ts).await?.to_string();
+        // The events of a commit are adjacent.
+        if self.latest.0 != Some(*ts) {
+            self.latest = (Some(*ts), self.version(*ts).await?.to_string());
+        }
+        line.version = &self.latest.1;
         self.lines
             .push(&serde_json::to_string(&line).expect("an event is valid JSON"))
     }
