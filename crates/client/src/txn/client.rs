@@ -42,7 +42,7 @@ struct Shared {
     hints: Hints,
     history: HistoryCache,
     turns: Turns,
-    /// The row limit that the latest scan of values has arrived at, or 0.
+    /// The row limit that the latest page of values suggests for the next scan, or 0.
     page_rows: AtomicUsize,
 }
 

@@ -15,8 +15,9 @@ use bytes::Bytes;
 use std::sync::atomic::Ordering::Relaxed;
 use strata_proto::kvrpcpb;
 
-/// Row limit for the first page of a scan. It is higher if the client's previous scan found small rows,
-/// so that a caller that pages through a range needs one request for each of its pages.
+/// Row limit for the first page of a scan, and the highest one after a page was too large. A first page
+/// is larger if the client's previous scan found many small rows. A caller that pages through a range
+/// then needs one request for each of its pages.
 const PAGE_ROWS_FIRST: usize = 256;
 
 /// Returns the position at which a scan of a range starts.
@@ -198,7 +199,7 @@ impl Pages<'_> {
                 self.page_rows = next_page_rows(self.page_rows, &page.pairs);
                 if !self.scan.keys_only {
                     let remembered = self.snapshot.client.page_rows();
-                    remembered.store(self.page_rows, Relaxed);
+                    remembered.store(self.page_rows.min(4 * rows), Relaxed);
                 }
             }
             if self.locks.is_empty() && is_last {

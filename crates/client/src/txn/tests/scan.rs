@@ -3,29 +3,29 @@
 use super::*;
 use crate::Scan;
 
-/// Returns a reply with one row, which ends a scan.
-fn row(value_bytes: usize) -> Reply {
-    let pair = kvrpcpb::KvPair {
-        key: "a".into(),
+fn rows(count: u16, value_bytes: usize) -> Reply {
+    let pair = |number: u16| kvrpcpb::KvPair {
+        key: format!("a{number:04}").into(),
         value: vec![0; value_bytes].into(),
         ..Default::default()
     };
-    reply!(Scan ScanResponse, pairs: vec![pair])
+    reply!(Scan ScanResponse, pairs: (0..count).map(pair).collect())
 }
 
 #[tokio::test(start_paused = true)]
-async fn first_page_is_larger_only_after_small_values() {
+async fn first_page_is_larger_only_after_many_small_values() {
     // For each scan: whether it reads only keys, its replies, and the row limits of its requests.
     let scans = [
-        (true, vec![row(0)], vec![256]),
-        (false, vec![row(100)], vec![256]),
-        (false, vec![row(100)], vec![1024]),
+        (true, vec![rows(200, 0)], vec![256]),
+        (false, vec![rows(1, 100)], vec![256]),
+        (false, vec![rows(200, 100)], vec![256]),
+        (false, vec![rows(700, 100)], vec![800]),
         (
             false,
-            vec![Err(Failure::TooLarge), row(1 << 20)],
+            vec![Err(Failure::TooLarge), rows(200, 8 << 10)],
             vec![1024, 256],
         ),
-        (false, vec![row(100)], vec![256]),
+        (false, vec![rows(1, 100)], vec![256]),
     ];
     let (client, script) = scripted(Vec::new());
     let snapshot = client.snapshot(Timestamp::from_version(START));
@@ -35,7 +35,7 @@ async fn first_page_is_larger_only_after_small_values() {
             keys_only,
             ..Scan::prefix("a")
         };
-        assert_eq!(snapshot.scan(scan).await.unwrap().len(), 1);
+        snapshot.scan(scan).await.unwrap();
         let requests = std::mem::take(&mut *script.requests.lock());
         let limits = requests.into_iter().map(|request| match request {
             Request::Scan(scan) => scan.limit,
