@@ -61,6 +61,8 @@ impl NodeSpec {
 #[derive(Debug)]
 pub struct Node {
     process: Child,
+    /// Receives the state of the node's threads if the test fails. It lies beside the log.
+    threads_file: PathBuf,
 }
 
 impl Node {
@@ -93,6 +95,7 @@ impl Node {
         kill_with_thread(&mut command);
         Self {
             process: command.spawn().expect("the node starts"),
+            threads_file: spec.log.with_extension("threads"),
         }
     }
 
@@ -126,8 +129,31 @@ impl Node {
     }
 }
 
+/// Returns a line for each thread: its name, its state, the kernel function in which it waits, the
+/// nanoseconds for which it has run and waited for a CPU, and how often it has run. A hang leaves
+/// nothing in the log, and these show which thread is stuck, and whether it is blocked or starved.
+fn describe_threads(pid: u32) -> String {
+    let threads = std::fs::read_dir(format!("/proc/{pid}/task"));
+    let describe = |thread: std::fs::DirEntry| {
+        let read = |name| std::fs::read_to_string(thread.path().join(name)).unwrap_or_default();
+        let (status, wait, times) = (read("status"), read("wchan"), read("schedstat"));
+        let field = |name| status.lines().find_map(|line| line.strip_prefix(name));
+        let [name, state] = ["Name:", "State:"].map(|name| field(name).unwrap_or_default().trim());
+        format!("{name}\t{state}\t{wait}\t{}\n", times.trim())
+    };
+    threads
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(describe)
+        .collect()
+}
+
 impl Drop for Node {
     fn drop(&mut self) {
+        if std::thread::panicking() && self.ended().is_none() {
+            let _ = std::fs::write(&self.threads_file, describe_threads(self.pid()));
+        }
         // Ignore errors, because the process may already have exited.
         let _ = self.process.kill();
         let _ = self.process.wait();
