@@ -148,10 +148,15 @@ time_t time(time_t *out) {
     return now.tv_sec;
 }
 
-/* RocksDB's background timers wait for a time of the wall clock. */
+/* The bit with which glibc marks a condition variable that uses CLOCK_MONOTONIC. */
+#define USES_MONOTONIC_CLOCK 2
+
+/* RocksDB's timers wait for a time of the wall clock, and jemalloc's for one of the monotonic clock.
+   An invalid deadline fails without releasing the mutex, and jemalloc then blocks new threads. */
 int pthread_cond_timedwait(pthread_cond_t *c, pthread_mutex_t *m, const struct timespec *until) {
+    if (c->__data.__wrefs & USES_MONOTONIC_CLOCK) return real_timedwait(c, m, until);
     struct timespec real = moved(*until, -wall_offset());
-    if (real.tv_sec < 0) real.tv_sec = 0;
+    if (real.tv_sec < 0 || real.tv_nsec < 0) real = (struct timespec){0, 0};
     return real_timedwait(c, m, &real);
 }
 
@@ -339,6 +344,51 @@ mod tests {
             clocks.set_wall_offset(offset);
             let moved = wall(&clocks) - start - expected;
             assert!((0..600).contains(&moved), "{offset}: off by {moved} s");
+        }
+    }
+
+    /// Waits 50 ms by each clock. Fails if a wait ends early, with an error, or not at all.
+    const WAITER: &str = r#"
+#include <errno.h>
+#include <pthread.h>
+#include <unistd.h>
+
+static int times_out(clockid_t clock) {
+    pthread_mutex_t mutex = PTHREAD_MUTEX_INITIALIZER;
+    pthread_condattr_t attributes;
+    pthread_cond_t condition;
+    pthread_condattr_init(&attributes);
+    pthread_condattr_setclock(&attributes, clock);
+    pthread_cond_init(&condition, &attributes);
+    struct timespec now;
+    clock_gettime(clock, &now);
+    long long end = now.tv_sec * 1000000000LL + now.tv_nsec + 50000000;
+    struct timespec until = {end / 1000000000, end % 1000000000};
+    pthread_mutex_lock(&mutex);
+    int result;
+    do result = pthread_cond_timedwait(&condition, &mutex, &until);
+    while (result == 0);
+    clock_gettime(clock, &now);
+    return result == ETIMEDOUT && now.tv_sec * 1000000000LL + now.tv_nsec >= end;
+}
+
+int main(void) {
+    alarm(120);
+    return !(times_out(CLOCK_REALTIME) && times_out(CLOCK_MONOTONIC));
+}
+"#;
+
+    #[test]
+    fn timed_waits_by_either_clock_ignore_the_wall_clock_offset() {
+        // More than the machine's uptime, so that a shifted monotonic deadline would be negative.
+        const TEN_YEARS: i64 = 10 * 365 * 24 * 3600;
+        let waiter = crate::shim::compile_with("waiter", WAITER, "", &["-pthread"]);
+        let dir = tempfile::tempdir().unwrap();
+        let mut clocks = NodeClocks::create(&dir.path().join("clocks"));
+        for offset in [TEN_YEARS, -TEN_YEARS] {
+            clocks.set_wall_offset(offset);
+            let status = Command::new(&waiter).envs(clocks.environment()).status();
+            assert!(status.unwrap().success(), "offset {offset}");
         }
     }
 
