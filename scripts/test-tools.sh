@@ -13,7 +13,7 @@ actionlint_version=1.7.12
 urllib3_version=2.8.1
 flit_version=4.2.0
 schemathesis_version=4.32.5
-openapi_generator_version=7.29.0
+openapi_generator_version=7.27.0
 minio_version=2025.01.20.14.49.07
 mkdir -p "$cache/bin"
 # A cache may hold an old Go, which would hide the user's.
