@@ -8,6 +8,7 @@
  * While reads are delayed or logged, nonblocking reads find nothing in the page cache.
  * While the file $STRATA_COMPACTION_STALL exists, compaction threads wait before syncing a data table. A stalled
  * read could block flushes too, because RocksDB opens tables under locks that several files share.
+ * While the file $STRATA_FETCH_STALL exists, the threads that fetch old entries of the Raft log wait before each read.
  * If $STRATA_REFUSED_CALL is `cachestat`, that call kills the process, as a container's filter may. If it is
  * `preadv2`, nonblocking reads are not supported, as on some file systems. */
 #define _GNU_SOURCE
@@ -62,14 +63,14 @@ static int is_data_table(int fd, off_t bytes_min) {
            (strstr(path, ".sst") || strstr(path, ".blob")) && fstat(fd, &file) == 0 && file.st_size > bytes_min;
 }
 
-static int is_compacting(void) {
+static int is_thread(const char *part) {
     char name[16] = {0};
     prctl(PR_GET_NAME, name);
-    return strstr(name, "rocksdb:low") != NULL;
+    return strstr(name, part) != NULL;
 }
 
 int fdatasync(int fd) {
-    while (exists("STRATA_COMPACTION_STALL") && is_compacting() && is_data_table(fd, 0)) usleep(2000);
+    while (exists("STRATA_COMPACTION_STALL") && is_thread("rocksdb:low") && is_data_table(fd, 0)) usleep(2000);
     return syscall(SYS_fdatasync, fd);
 }
 
@@ -83,6 +84,7 @@ ssize_t pread64(int fd, void *buffer, size_t bytes, off64_t offset) {
         close(out);
         while (is_stalled(fd)) usleep(2000);
     }
+    while (exists("STRATA_FETCH_STALL") && is_thread("read-log")) usleep(2000);
     if (exists("STRATA_READ_DELAY")) usleep(1000);
     return syscall(SYS_pread64, fd, buffer, bytes, offset);
 }

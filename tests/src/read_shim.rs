@@ -38,11 +38,17 @@ impl ReadShim {
 
     /// Like `environment`, but `stall` then blocks the data engine's compactions, and nothing else.
     pub fn compaction_environment(&self) -> [(String, String); 2] {
-        [
-            ("LD_PRELOAD", &self.library),
-            ("STRATA_COMPACTION_STALL", &self.stall),
-        ]
-        .map(|(name, path)| (name.to_owned(), path.display().to_string()))
+        self.stalling("STRATA_COMPACTION_STALL")
+    }
+
+    /// Like `environment`, but `stall` then blocks the fetches of old log entries, and nothing else.
+    pub fn fetch_environment(&self) -> [(String, String); 2] {
+        self.stalling("STRATA_FETCH_STALL")
+    }
+
+    fn stalling(&self, variable: &str) -> [(String, String); 2] {
+        [("LD_PRELOAD", &self.library), (variable, &self.stall)]
+            .map(|(name, path)| (name.to_owned(), path.display().to_string()))
     }
 
     /// Returns an environment in which the kernel refuses `cachestat` or `preadv2`, and nothing stalls.

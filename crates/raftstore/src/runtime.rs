@@ -269,7 +269,7 @@ pub trait StoreApi: Send + Sync {
     /// Sets the wall clock time of a majority of stores, which this store uses if its own differs.
     fn set_majority_clock(&self, majority: MajorityClock);
 
-    /// Returns for how long the oldest running get has been reading from disk.
+    /// Returns for how long a get or a read of the log has waited for the disk.
     fn read_wait(&self) -> Duration;
 
     /// Returns the store's metrics.

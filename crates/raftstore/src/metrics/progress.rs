@@ -13,7 +13,7 @@ pub struct Progress {
     pub ticked_at: Option<Duration>,
     /// How long an apply shard has had work without completing any.
     pub apply_wait: Duration,
-    /// How long a get has been reading from disk. The driver sets this.
+    /// How long a get or a read of the log has waited for the disk. The driver sets this.
     pub read_wait: Duration,
     /// How long a region has had waiting requests without applying an entry, and its ID.
     pub region_wait: (Duration, u64),

@@ -133,9 +133,9 @@ impl<E: Engine> Readers<E> {
         self.pool(class).push(Work::Job(job)).map_err(|_| BUSY)
     }
 
-    /// Returns for how long the oldest running get has run.
+    /// Returns for how long the oldest running get or read of the log has run.
     pub fn read_wait(&self) -> Duration {
-        self.points.longest_run()
+        self.points.longest_run().max(self.logs.longest_run())
     }
 
     fn pool(&self, class: ReadClass) -> &Pool<Work<E>> {
