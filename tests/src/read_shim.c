@@ -9,6 +9,7 @@
  * While the file $STRATA_COMPACTION_STALL exists, compaction threads wait before syncing a data table. A stalled
  * read could block flushes too, because RocksDB opens tables under locks that several files share.
  * While the file $STRATA_FETCH_STALL exists, the threads that fetch old entries of the Raft log wait before each read.
+ * If that file is not empty, they wait only for 200 ms.
  * If $STRATA_REFUSED_CALL is `cachestat`, that call kills the process, as a container's filter may. If it is
  * `preadv2`, nonblocking reads are not supported, as on some file systems. */
 #define _GNU_SOURCE
@@ -69,6 +70,15 @@ static int is_thread(const char *part) {
     return strstr(name, part) != NULL;
 }
 
+static void delay_fetch(void) {
+    const char *path = getenv("STRATA_FETCH_STALL");
+    struct stat file;
+    while (path && is_thread("read-log") && stat(path, &file) == 0) {
+        usleep(file.st_size > 0 ? 200000 : 2000);
+        if (file.st_size > 0) return;
+    }
+}
+
 int fdatasync(int fd) {
     while (exists("STRATA_COMPACTION_STALL") && is_thread("rocksdb:low") && is_data_table(fd, 0)) usleep(2000);
     return syscall(SYS_fdatasync, fd);
@@ -84,7 +94,7 @@ ssize_t pread64(int fd, void *buffer, size_t bytes, off64_t offset) {
         close(out);
         while (is_stalled(fd)) usleep(2000);
     }
-    while (exists("STRATA_FETCH_STALL") && is_thread("read-log")) usleep(2000);
+    delay_fetch();
     if (exists("STRATA_READ_DELAY")) usleep(1000);
     return syscall(SYS_pread64, fd, buffer, bytes, offset);
 }

@@ -71,6 +71,11 @@ impl ReadShim {
         std::fs::write(&self.stall, "disk").expect("the shim's file is written");
     }
 
+    /// Makes each read of a fetch take 200 ms. It needs `fetch_environment`.
+    pub fn slow_fetches(&self) {
+        std::fs::write(&self.stall, "slow").expect("the shim's file is written");
+    }
+
     /// Lets reads continue.
     pub fn release(&self) {
         std::fs::remove_file(&self.stall).expect("reads are stalled");

@@ -5,10 +5,10 @@ use nix::sys::signal::Signal;
 use serde_json::Value;
 use strata_client::RawClient;
 use strata_tests::{
-    Cluster, ClusterOptions, RAFT_ENGINE, ReadShim, ReservedPort, eventually, eventually_sync,
-    strata,
+    Cluster, ClusterOptions, ReadShim, ReservedPort, eventually, eventually_sync, strata,
 };
 
+use strata_tests::steps::log_fetch::with_unread_log;
 use strata_tests::steps::snapshot::random_bytes;
 
 fn run(cluster: &Cluster, args: &str) -> Value {
@@ -167,28 +167,7 @@ async fn disk_whose_reads_hang_is_reported_although_no_client_reads() {
 /// A follower that was down needs entries that its leader can read only from disk.
 #[tokio::test(flavor = "multi_thread")]
 async fn node_whose_log_reads_hang_is_reported_and_its_follower_catches_up() {
-    // RocksDB would find the entries in its block cache.
-    let options = ClusterOptions::default().stable().with(RAFT_ENGINE, "log");
-    let mut cluster = Cluster::start_with(options).await;
-    cluster.wait_bootstrapped().await;
-    let client = cluster.client().await;
-    eventually("a put", || client.put(b"key", "old")).await;
-    cluster.assert_replicas_equal().await;
-    // A hand-over tries node 1 first. If that one lagged, the attempt would last for this cluster's
-    // long election timeout.
-    cluster.stop(2, Signal::SIGTERM).await;
-    for n in 0..8 {
-        eventually("a put", || client.put(b"key", random_bytes(n, 64 << 10))).await;
-    }
-    // After a restart, the entries are only in their file.
-    cluster.stop(3, Signal::SIGTERM).await;
-    let shim = ReadShim::build();
-    (cluster.spec_mut(3).environment).extend(shim.fetch_environment());
-    cluster.start_node(3);
-    eventually("a put with node 3", || client.put(b"key", "new")).await;
-    let region_id = cluster.region_of(&client, b"key").await.region.id;
-    let admin = client.admin();
-    eventually("a transfer", || admin.transfer_leader(region_id, 3)).await;
+    let (mut cluster, shim) = with_unread_log(8).await;
     shim.stall();
     cluster.start_node(2);
     wait_reported(&cluster, "disk hangs", "the disk of node 3").await;

@@ -7,5 +7,6 @@ mod raft_engine;
 mod real_data;
 mod repair;
 mod replicas;
+mod slow_fetch;
 mod small_disk;
 mod snapshot_install_cut;

@@ -14,6 +14,7 @@ pub mod failed_write;
 pub mod flipped_bit;
 pub mod full_disk;
 pub mod level0;
+pub mod log_fetch;
 pub mod membership;
 pub mod overload;
 pub mod regions;

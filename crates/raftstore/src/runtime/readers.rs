@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use crossbeam::sync::WaitGroup;
+use parking_lot::Mutex;
 use slog::Logger;
 use strata_storage::{Cf, Engine, Engines, LogFetch};
 
@@ -64,6 +65,8 @@ pub(super) struct Readers<E: Engine> {
     scans: Pool<Work<E>>,
     prefetches: Pool<Prefetch>,
     logs: Pool<LogFetch>,
+    /// When a fetch last read an entry.
+    fetched_at: Arc<Mutex<Duration>>,
 }
 
 impl<E: Engine> Readers<E> {
@@ -97,8 +100,11 @@ impl<E: Engine> Readers<E> {
                 job.bytes.fetch_add(value.len(), Relaxed);
             }
         };
+        let fetched_at = Arc::new(Mutex::default());
+        let progress = fetched_at.clone();
         let fetch = move |fetch: LogFetch| {
-            let event = ShardEvent::LogFetched(Box::new(fetch.run(&raft)));
+            let fetched = fetch.run(&raft, || *progress.lock() = clock::monotonic());
+            let event = ShardEvent::LogFetched(Box::new(fetched));
             send_event(&shards, fetch.region_id, event);
         };
         let prefetches = options("read-apply", PREFETCH_THREADS, PREFETCH_KEYS_MAX);
@@ -112,6 +118,7 @@ impl<E: Engine> Readers<E> {
             // This queue needs no limit, because a peer has at most one fetch outstanding per
             // region member.
             logs: Pool::start(options("read-log", LOG_THREADS, usize::MAX), logger, fetch)?,
+            fetched_at,
         })
     }
 
@@ -133,9 +140,12 @@ impl<E: Engine> Readers<E> {
         self.pool(class).push(Work::Job(job)).map_err(|_| BUSY)
     }
 
-    /// Returns for how long the oldest running get or read of the log has run.
+    /// Returns for how long a get or a read of the log has waited for the disk. A large fetch can
+    /// take seconds on a healthy disk, so only the time in which no entry was read counts.
     pub fn read_wait(&self) -> Duration {
-        self.points.longest_run().max(self.logs.longest_run())
+        let silence = clock::monotonic().saturating_sub(*self.fetched_at.lock());
+        let log_wait = self.logs.longest_run().min(silence);
+        self.points.longest_run().max(log_wait)
     }
 
     fn pool(&self, class: ReadClass) -> &Pool<Work<E>> {

@@ -60,14 +60,15 @@ struct Run {
 }
 
 impl LogFetch {
-    /// Reads the entries, blocking on the disk.
-    pub fn run(self, raft: &impl ReadView) -> FetchedLog {
+    /// Reads the entries, blocking on the disk. That may take thousands of reads, so `on_entry`
+    /// reports the progress.
+    pub fn run(self, raft: &impl ReadView, on_entry: impl Fn()) -> FetchedLog {
         let (region_id, low) = (self.region_id, self.range.0);
         let result = read_entry(raft, region_id, low - 1).and_then(|previous| {
             Ok(Run {
                 low,
                 previous_term: previous.map(|entry| entry.term),
-                entries: read_entries(raft, region_id, self.range, self.bytes_max)?.0,
+                entries: read_entries(raft, region_id, self.range, self.bytes_max, on_entry)?.0,
             })
         });
         FetchedLog {

@@ -22,12 +22,13 @@ const READ_BYTES_MAX: u64 = 32 << 10;
 
 /// Reads the entries in `[low, high)` from the Raft engine, up to `bytes_max` or the first gap. The
 /// first entry is returned even if it exceeds the limit. Also returns whether the limit was
-/// reached.
+/// reached. `on_entry` is called for each entry that was read.
 pub(super) fn read_entries(
     raft: &impl ReadView,
     region_id: u64,
     (low, high): (u64, u64),
     bytes_max: u64,
+    on_entry: impl Fn(),
 ) -> Result<(Vec<Entry>, bool), Error> {
     let mut entries: Vec<Entry> = Vec::new();
     let mut bytes = 0u64;
@@ -51,6 +52,7 @@ pub(super) fn read_entries(
                 return ControlFlow::Break(());
             }
             entries.push(entry);
+            on_entry();
             ControlFlow::Continue(())
         };
         let (start, end) = (
@@ -133,7 +135,8 @@ impl<E: Engine> Storage for PeerStorage<E> {
                 return Ok(fetched);
             }
             let (found, full) =
-                read_entries(&self.engines.raft, self.region.id, range, limit).map_err(other)?;
+                read_entries(&self.engines.raft, self.region.id, range, limit, || ())
+                    .map_err(other)?;
             let next = low + found.len() as u64;
             if full {
                 return Ok(found);

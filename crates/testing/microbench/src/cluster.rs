@@ -254,7 +254,7 @@ impl Cluster {
             }
             StoreEffect::Read(task) => store.inbox.push(StoreEvent::Serve(task)),
             StoreEffect::FetchLog(fetch) => {
-                let log = Box::new(fetch.run(&store.engines.raft));
+                let log = Box::new(fetch.run(&store.engines.raft, || ()));
                 store.inbox.push(StoreEvent::LogFetched(log));
             }
             StoreEffect::Reply { reply, result } => reply.deliver(result),

@@ -260,7 +260,7 @@ impl Cluster {
             StoreEffect::Read(task) => queue.push_back((id, StoreEvent::Serve(task))),
             StoreEffect::FetchLog(_) if !node.fetches_work => node.held.push_back(effect),
             StoreEffect::FetchLog(fetch) => {
-                let log = Box::new(fetch.run(&node.engines.raft));
+                let log = Box::new(fetch.run(&node.engines.raft, || ()));
                 queue.push_back((id, StoreEvent::LogFetched(log)));
             }
             StoreEffect::Reply { reply, result } => reply.deliver(result),

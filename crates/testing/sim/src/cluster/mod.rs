@@ -495,7 +495,7 @@ impl Cluster {
                 self.enqueue(store, StoreEvent::Serve(*task));
             }
             ProcessEvent::FetchLog { fetch } => {
-                let log = fetch.run(&self.store(store).engines.raft);
+                let log = fetch.run(&self.store(store).engines.raft, || ());
                 self.enqueue(store, StoreEvent::LogFetched(Box::new(log)));
             }
             ProcessEvent::RegionWork { number } => self.on_region_work(store, number),
