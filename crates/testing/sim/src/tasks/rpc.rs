@@ -1,8 +1,8 @@
 //! Calls from a client or a store to a store.
 //!
 //! A request or its response may be delayed or lost. The caller notices a loss when it times out,
-//! or sooner if the connection is reset. If the caller stops waiting, the store either cancels the
-//! request's handler, as gRPC does, or runs it to completion.
+//! or sooner if the connection is reset or its keepalive fails. If the caller stops waiting, the store
+//! either cancels the request's handler, as gRPC does, or runs it to completion.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -26,6 +26,9 @@ const STRAGGLE: (Duration, Duration) = (Duration::from_millis(1), Duration::from
 /// caller notices the reset.
 const RESETS: f64 = 0.8;
 const RESET_DELAY: (Duration, Duration) = (Duration::ZERO, Duration::from_millis(20));
+/// TCP loses a message only with its whole connection. A caller closes a silent connection after
+/// this time at the latest: five seconds until its next ping, and five without a reply.
+const SILENCE_MAX: Duration = Duration::from_secs(10);
 /// The size of a request or response on a link.
 const CALL_BYTES: usize = 300;
 /// Fraction of calls whose handler is dropped when the caller stops waiting.
@@ -167,7 +170,7 @@ impl Cluster {
         self.counters.lost_to_clients += u64::from(caller.is_none());
         let delay = match self.rng.random_bool(RESETS) {
             true => self.draw_time(RESET_DELAY),
-            false => timeout,
+            false => timeout.min(SILENCE_MAX),
         };
         self.after(delay, move |_| drop(reply));
     }

@@ -12,6 +12,7 @@ use strata_client::internal::{WatchLimits, watch_within};
 use strata_client::txn::{TxnResult, WatchEvent, WatchOptions};
 use strata_client::{Scan, TxnClient};
 use strata_keys::memcomparable;
+use strata_sim::swarm::Plan;
 use strata_sim::{CallOptions, Cluster, Crash};
 
 use crate::common::feed::{OWN, calm_reading, verdict};
@@ -304,4 +305,11 @@ fn watch_is_at_rest_only_while_some_store_reports_its_changes() {
             .run_until(3 * SECOND, |_| seen.lock().is_at_rest);
         assert_eq!(rests, refusing < 3, "{refusing} stores refuse");
     }
+}
+
+/// In this run, the network silently loses the held surveys of all three replicas.
+#[test]
+fn watch_whose_connections_are_all_silent_polls_after_their_keepalives_fail() {
+    let plan = Plan::draw_feed(3_599_094_294_230);
+    plan.run_unchecked().finish_clean();
 }
