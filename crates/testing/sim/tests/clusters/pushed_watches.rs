@@ -5,14 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::TryStreamExt;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use strata_client::internal::backend::Backend;
 use strata_client::internal::{WatchLimits, watch_within};
 use strata_client::txn::{TxnResult, WatchEvent, WatchOptions};
 use strata_client::{Scan, TxnClient};
 use strata_keys::memcomparable;
-use strata_sim::swarm::Plan;
+use strata_proto::stratapb::SurveyRequest;
 use strata_sim::{CallOptions, Cluster, Crash};
 
 use crate::common::feed::{OWN, calm_reading, verdict};
@@ -307,9 +307,27 @@ fn watch_is_at_rest_only_while_some_store_reports_its_changes() {
     }
 }
 
-/// In this run, the network silently loses the held surveys of all three replicas.
+/// A watch polls only once its held surveys have failed. If the simulated network hid their loss for
+/// longer than a keepalive does, the watch would seem to sleep through commits.
 #[test]
-fn watch_whose_connections_are_all_silent_polls_after_their_keepalives_fail() {
-    let plan = Plan::draw_feed(3_599_094_294_230);
-    plan.run_unchecked().finish_clean();
+fn lost_survey_fails_with_the_keepalive_instead_of_its_timeout() {
+    let Scene {
+        mut cluster,
+        backend,
+        ..
+    } = Scene::new(0, |_| ());
+    let survey = move || {
+        let backend = backend.clone();
+        async move {
+            let call = backend.survey(1, SurveyRequest::default(), 50 * SECOND);
+            let began = backend.now();
+            assert!(call.await.is_err());
+            backend.now() - began
+        }
+    };
+    // Look up the store's address while the network works.
+    let _ = cluster.run_client(survey());
+    cluster.options.client_loss = 1.0;
+    let waits = cluster.run_client(join_all((0..50).map(|_| survey())));
+    assert_eq!(waits.iter().max().map(Duration::as_secs), Some(10));
 }
