@@ -25,12 +25,15 @@ pub(super) struct PoolOptions {
     pub queue_max: usize,
 }
 
+/// A job that reads many times calls this after each read, so that it does not seem to hang.
+pub(super) type Progress<'a> = dyn Fn() + 'a;
+
 /// A thread pool, which stops when it is dropped.
 pub(super) struct Pool<T>(Arc<Shared<T>>);
 
 struct Shared<T> {
     options: PoolOptions,
-    run: Box<dyn Fn(T) + Send + Sync>,
+    run: Box<dyn Fn(T, &Progress) + Send + Sync>,
     logger: Logger,
     state: Mutex<State<T>>,
 }
@@ -38,7 +41,7 @@ struct Shared<T> {
 struct State<T> {
     queue: VecDeque<T>,
     threads: Vec<JoinHandle<()>>,
-    /// When each thread began its current job.
+    /// When each thread began its current job, or last reported progress in it.
     began: Vec<Option<Duration>>,
     /// The condition variable of each idle thread.
     idle: Vec<Arc<Condvar>>,
@@ -52,7 +55,7 @@ impl<T: Send + 'static> Pool<T> {
     pub fn start(
         options: PoolOptions,
         logger: &Logger,
-        run: impl Fn(T) + Send + Sync + 'static,
+        run: impl Fn(T, &Progress) + Send + Sync + 'static,
     ) -> std::io::Result<Self> {
         let shared = Arc::new(Shared {
             options,
@@ -87,7 +90,7 @@ impl<T: Send + 'static> Pool<T> {
 }
 
 impl<T> Pool<T> {
-    /// Returns for how long the oldest running job has run.
+    /// Returns the longest time that a running job has spent since it began or reported progress.
     pub fn longest_run(&self) -> Duration {
         let oldest = self.0.state.lock().began.iter().flatten().min().copied();
         oldest.map_or(Duration::ZERO, |began| {
@@ -158,7 +161,8 @@ impl<T: Send + 'static> Shared<T> {
             if let Some(job) = state.queue.pop_front() {
                 state.began[own] = Some(clock::monotonic());
                 self.wake_one(state);
-                (self.run)(job);
+                let progress = || self.state.lock().began[own] = Some(clock::monotonic());
+                (self.run)(job, &progress);
                 state = self.state.lock();
                 state.began[own] = None;
             } else {
@@ -183,6 +187,35 @@ mod tests {
     const HANG: Duration = Duration::from_secs(60);
 
     #[test]
+    fn progress_restarts_the_time_of_its_own_job_only() {
+        let ((started, starts), (release, released)) = (unbounded(), unbounded::<()>());
+        let options = PoolOptions {
+            name: "test",
+            threads_max: 2,
+            queue_max: 2,
+        };
+        let logger = Logger::root(slog::Discard, slog::o!());
+        let pool = Pool::start(options, &logger, move |advances: bool, progress| {
+            let before = clock::monotonic();
+            if advances {
+                progress();
+            }
+            started.send(before).unwrap();
+            released.recv_timeout(HANG).unwrap_err();
+        })
+        .unwrap();
+        let [stuck_at, advanced_at] = [false, true].map(|advances| {
+            pool.push(advances).unwrap();
+            starts.recv_timeout(HANG).unwrap()
+        });
+        let newest = pool.0.state.lock().began.iter().flatten().max().copied();
+        assert!(newest >= Some(advanced_at));
+        let stuck = clock::monotonic() - stuck_at;
+        assert!(pool.longest_run() >= stuck);
+        drop(release);
+    }
+
+    #[test]
     fn each_blocked_job_gets_a_thread_up_to_the_pool_limit() {
         let ((started, starts), (release, released)) = (unbounded(), unbounded());
         let options = PoolOptions {
@@ -191,7 +224,7 @@ mod tests {
             queue_max: 8,
         };
         let logger = Logger::root(slog::Discard, slog::o!());
-        let pool = Pool::start(options, &logger, move |job: u32| {
+        let pool = Pool::start(options, &logger, move |job: u32, _| {
             started.send(job).unwrap();
             released.recv_timeout(HANG).unwrap()
         })

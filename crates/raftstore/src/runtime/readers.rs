@@ -8,12 +8,11 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use crossbeam::sync::WaitGroup;
-use parking_lot::Mutex;
 use slog::Logger;
 use strata_storage::{Cf, Engine, Engines, LogFetch};
 
 use super::inbox::{Inbox, request_clock_entry};
-use super::pool::{Pool, PoolOptions};
+use super::pool::{Pool, PoolOptions, Progress};
 use super::threads::{send_event, stop_process};
 use super::{ReadJob, clock};
 use crate::apply::prefetch::{PREFETCH_KEYS_MAX, keys_to_read};
@@ -65,8 +64,6 @@ pub(super) struct Readers<E: Engine> {
     scans: Pool<Work<E>>,
     prefetches: Pool<Prefetch>,
     logs: Pool<LogFetch>,
-    /// When a fetch last read an entry.
-    fetched_at: Arc<Mutex<Duration>>,
 }
 
 impl<E: Engine> Readers<E> {
@@ -85,14 +82,14 @@ impl<E: Engine> Readers<E> {
         };
         let client_pool = |name, threads| {
             let (kv, inboxes, log) = (engines.kv.clone(), inboxes.to_vec(), logger.clone());
-            let run = move |work: Work<E>| match work {
+            let run = move |work: Work<E>, _: &Progress| match work {
                 Work::Read(read) => serve(&kv, read, &inboxes, &log),
                 Work::Job(job) => job(),
             };
             Pool::start(options(name, threads, READ_QUEUE_MAX), logger, run)
         };
         let (Engines { kv, raft }, shards) = (engines.clone(), inboxes.to_vec());
-        let prefetch = move |job: Prefetch| {
+        let prefetch = move |job: Prefetch, _: &Progress| {
             // Ignore read errors. The apply shard reads the key again, and handles any error then.
             if job.bytes.load(Relaxed) < PREFETCH_BYTES_MAX
                 && let Ok(Some(value)) = kv.get(job.cf, &job.key)
@@ -100,11 +97,8 @@ impl<E: Engine> Readers<E> {
                 job.bytes.fetch_add(value.len(), Relaxed);
             }
         };
-        let fetched_at = Arc::new(Mutex::default());
-        let progress = fetched_at.clone();
-        let fetch = move |fetch: LogFetch| {
-            let fetched = fetch.run(&raft, || *progress.lock() = clock::monotonic());
-            let event = ShardEvent::LogFetched(Box::new(fetched));
+        let fetch = move |fetch: LogFetch, progress: &Progress| {
+            let event = ShardEvent::LogFetched(Box::new(fetch.run(&raft, progress)));
             send_event(&shards, fetch.region_id, event);
         };
         let prefetches = options("read-apply", PREFETCH_THREADS, PREFETCH_KEYS_MAX);
@@ -118,7 +112,6 @@ impl<E: Engine> Readers<E> {
             // This queue needs no limit, because a peer has at most one fetch outstanding per
             // region member.
             logs: Pool::start(options("read-log", LOG_THREADS, usize::MAX), logger, fetch)?,
-            fetched_at,
         })
     }
 
@@ -140,12 +133,9 @@ impl<E: Engine> Readers<E> {
         self.pool(class).push(Work::Job(job)).map_err(|_| BUSY)
     }
 
-    /// Returns for how long a get or a read of the log has waited for the disk. A large fetch can
-    /// take seconds on a healthy disk, so only the time in which no entry was read counts.
+    /// Returns for how long a get or a read of the log has waited for the disk.
     pub fn read_wait(&self) -> Duration {
-        let silence = clock::monotonic().saturating_sub(*self.fetched_at.lock());
-        let log_wait = self.logs.longest_run().min(silence);
-        self.points.longest_run().max(log_wait)
+        self.points.longest_run().max(self.logs.longest_run())
     }
 
     fn pool(&self, class: ReadClass) -> &Pool<Work<E>> {

@@ -65,6 +65,7 @@ impl LogFetch {
     pub fn run(self, raft: &impl ReadView, on_entry: impl Fn()) -> FetchedLog {
         let (region_id, low) = (self.region_id, self.range.0);
         let result = read_entry(raft, region_id, low - 1).and_then(|previous| {
+            on_entry();
             Ok(Run {
                 low,
                 previous_term: previous.map(|entry| entry.term),

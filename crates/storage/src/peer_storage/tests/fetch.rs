@@ -33,7 +33,7 @@ fn fetch_reports_its_progress_after_each_entry() {
     let (engines, mut storage) = three_four_five();
     let reports = std::cell::Cell::new(0);
     request(&mut storage, 4).run(&engines.raft, || reports.update(|count| count + 1));
-    assert_eq!(reports.get(), 2);
+    assert_eq!(reports.get(), 3, "entries 4 and 5, and the one before them");
 }
 
 #[test]
