@@ -311,23 +311,24 @@ fn watch_is_at_rest_only_while_some_store_reports_its_changes() {
 /// longer than a keepalive does, the watch would seem to sleep through commits.
 #[test]
 fn lost_survey_fails_with_the_keepalive_instead_of_its_timeout() {
-    let Scene {
-        mut cluster,
-        backend,
-        ..
-    } = Scene::new(0, |_| ());
-    let survey = move || {
-        let backend = backend.clone();
+    let mut scene = Scene::new(0, |_| ());
+    // The put gives the client the address of the leader's store.
+    scene.put(0, 1);
+    let cluster = &mut scene.cluster;
+    let region_id = cluster
+        .region_of(&memcomparable::encode(key(0).as_bytes()))
+        .id;
+    let store = cluster.leader_of(region_id).unwrap();
+    cluster.options.client_loss = 1.0;
+    let surveys = (0..50).map(|_| {
+        let backend = scene.backend.clone();
         async move {
-            let call = backend.survey(1, SurveyRequest::default(), 50 * SECOND);
             let began = backend.now();
+            let call = backend.survey(store, SurveyRequest::default(), 50 * SECOND);
             assert!(call.await.is_err());
             backend.now() - began
         }
-    };
-    // Look up the store's address while the network works.
-    let _ = cluster.run_client(survey());
-    cluster.options.client_loss = 1.0;
-    let waits = cluster.run_client(join_all((0..50).map(|_| survey())));
+    });
+    let waits = cluster.run_client(join_all(surveys));
     assert_eq!(waits.iter().max().map(Duration::as_secs), Some(10));
 }
