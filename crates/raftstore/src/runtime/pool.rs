@@ -27,13 +27,14 @@ pub(super) struct PoolOptions {
 
 /// A job that reads many times calls this after each read, so that it does not seem to hang.
 pub(super) type Progress<'a> = dyn Fn() + 'a;
+type Run<T> = dyn Fn(T, &Progress) + Send + Sync;
 
 /// A thread pool, which stops when it is dropped.
 pub(super) struct Pool<T>(Arc<Shared<T>>);
 
 struct Shared<T> {
     options: PoolOptions,
-    run: Box<dyn Fn(T, &Progress) + Send + Sync>,
+    run: Box<Run<T>>,
     logger: Logger,
     state: Mutex<State<T>>,
 }
