@@ -102,6 +102,17 @@ async fn wait_for_no_problem(endpoint: &str, nodes: u64) {
     .await;
 }
 
+/// Waits until node `at` has a summary of node `of`, from which it learns that node's flags. A
+/// healthy verdict needs only pulses, so it may come earlier.
+async fn wait_for_summary(cluster: &Cluster, at: u64, of: u64) {
+    eventually_sync("a summary", || {
+        let page = cluster.page(at, &format!("/nodes/{of}"))?.body;
+        anyhow::ensure!(page.contains("<dt>Started</dt>"), "{page}");
+        Ok(())
+    })
+    .await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn printed_commands_replace_a_node_that_lost_its_disk() {
     let mut cluster = Cluster::prepare(ClusterOptions::default());
@@ -122,6 +133,7 @@ async fn printed_commands_replace_a_node_that_lost_its_disk() {
     through(&other, &discard).expect(1);
     assert_eq!(cluster.node(1).ended(), None);
 
+    wait_for_summary(&cluster, 2, 1).await;
     cluster.kill(1);
     eventually_sync("a dead store with its regions", || {
         let store = json(&other, "store show 1");
@@ -225,8 +237,8 @@ async fn printed_commands_correct_a_wrong_cluster_token() {
 async fn nobody_is_told_to_start_a_node_that_runs_with_the_flags_of_another_cluster() {
     let mut cluster = Cluster::start().await;
     let (endpoint, taken) = (cluster.address(1), cluster.address(3));
-    // The others learn the flags of node 3 from its summary.
     wait_for_no_problem(&endpoint, 3).await;
+    wait_for_summary(&cluster, 1, 3).await;
     cluster.kill(3);
     let dir = TempDir::new().unwrap();
     let spec = cluster.spec_mut(3);
