@@ -1,6 +1,7 @@
 """Watches."""
 
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from itertools import islice, takewhile
 from typing import Any
@@ -70,6 +71,18 @@ def test_range_deletion_is_reported_to_watchers_and_readers(api: Client) -> None
         equal([*map(event.get, ("type", "start", "end"))], ["erased", prefix + "a", prefix + "c"])
     api.expect("gone", "GET", f"txn/{prefix}a?at={version}")
     Client(api.urls, prefix, keyspace=None).expect("gone", "GET", f"txn{rest}")
+
+
+def test_read_of_the_present_can_be_repeated_after_a_range_deletion(api: Client) -> None:
+    command = f"txn delete-range --keyspace DEFAULT --prefix {api.prefix}"
+    with ThreadPoolExecutor(1) as pool:
+        for _ in range(20):
+            api.put(api.prefix)
+            deletion = pool.submit(api.strata, command)
+            while not deletion.done():
+                for route in ("history", "txn", "lock"):
+                    api.get(f"{route}?prefix={api.prefix}")
+            deletion.result()
 
 
 def test_backlog_arrives_although_its_json_exceeds_the_memory_of_watches(api: Client) -> None:

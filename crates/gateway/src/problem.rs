@@ -132,6 +132,19 @@ impl Problem {
         self
     }
 
+    /// Turns `gone` into `unavailable` if the lost time `is_nodes_choice`.
+    ///
+    /// `gone` tells a caller that its version is useless. If the node chose the time, the caller has
+    /// lost nothing, and its next attempt can succeed. The detail is replaced too, because its advice
+    /// would not apply. Other problems are returned as they are.
+    pub(crate) fn retry_if(self, is_nodes_choice: bool) -> Self {
+        if self.code == Code::Gone && is_nodes_choice {
+            return Code::Unavailable
+                .because("a range deletion or a stall has ended the node's read: try again");
+        }
+        self
+    }
+
     pub(crate) fn status(&self) -> StatusCode {
         self.allowed_methods
             .map_or(self.code.status(), |_| StatusCode::METHOD_NOT_ALLOWED)

@@ -124,15 +124,7 @@ async fn read(call: &Call<'_>, prefix: &[u8], at: Option<Version>) -> Result<Lis
         past.confirm().await?;
         Result::<_>::Ok((list, snapshot.timestamp()))
     };
-    let (list, timestamp) = Box::pin(read).await.map_err(|mut problem| {
-        // A range deletion has invalidated this read. If the caller did not ask for a specific
-        // time, a retry reads after the deletion and succeeds, so the error is reported as
-        // temporary.
-        if problem.code == Code::Gone && at.is_none() {
-            problem.code = Code::Unavailable;
-        }
-        problem
-    })?;
+    let (list, timestamp) = Box::pin(read).await?;
     if list.is_cut {
         return Err(Code::TooLarge.because("the prefix has over 4 MiB of data: use a longer one"));
     }

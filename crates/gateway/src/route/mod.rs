@@ -186,7 +186,8 @@ impl Call<'_> {
             }
             _ => {}
         }
-        problem
+        // Without these, the node chose the time, and a repeated request gets a later one.
+        problem.retry_if(self.query.bytes("at").is_none() && self.query.bytes("since").is_none())
     }
 
     async fn clients(&self) -> Result<Clients> {

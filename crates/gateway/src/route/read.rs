@@ -140,29 +140,20 @@ async fn scan_page(call: &Call<'_>) -> Result<Response> {
 
 /// Scans at the call's time, and returns the version of the snapshot.
 pub(crate) async fn scan_each(call: &Call<'_>, scan: Scan, visit: Visit<'_>) -> Result<Version> {
-    let read = async {
-        // A watch since this scan's version omits earlier range deletions, so they must be complete.
-        let now = Time::Ago(Duration::ZERO);
-        let mut reading = Reading::begin(call, &scan, None, Some(now)).await?;
-        let mut source = reading.snapshot.pages(scan)?;
-        'pages: while let Some(items) = call.gateway.scans.run(source.next_items()).await?? {
-            for item in items {
-                let version = reading.history.version(item.committed);
-                let ttl = reading.snapshot.ttl(&item);
-                if !visit(item.key, item.value, Some((version, ttl)))? {
-                    break 'pages;
-                }
+    // A watch since this scan's version omits earlier range deletions, so they must be complete.
+    let now = Time::Ago(Duration::ZERO);
+    let mut reading = Reading::begin(call, &scan, None, Some(now)).await?;
+    let mut source = reading.snapshot.pages(scan)?;
+    'pages: while let Some(items) = call.gateway.scans.run(source.next_items()).await?? {
+        for item in items {
+            let version = reading.history.version(item.committed);
+            let ttl = reading.snapshot.ttl(&item);
+            if !visit(item.key, item.value, Some((version, ttl)))? {
+                break 'pages;
             }
         }
-        reading.confirm().await
-    };
-    read.await.map_err(|mut problem| {
-        // A repeated scan gets a new time, which follows the range deletion.
-        if problem.code == Code::Gone && call.query.bytes("at").is_none() {
-            problem.code = Code::Unavailable;
-        }
-        problem
-    })
+    }
+    reading.confirm().await
 }
 
 #[derive(Serialize)]

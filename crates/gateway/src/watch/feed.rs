@@ -79,7 +79,11 @@ impl Feed {
         let mut ring = self.ring.clone();
         let begun = ring.wait_for(|ring| ring.has_begun || ring.failure.is_some());
         match self.environment().timeout(BEGIN_TIME, begun).await {
-            Some(Ok(ring)) => ring.failure.clone().map_or(Ok(()), Err),
+            // The feed chose its own beginning, and the next feed begins later.
+            Some(Ok(ring)) => ring
+                .failure
+                .clone()
+                .map_or(Ok(()), |failure| Err(failure.retry_if(true))),
             _ => Err(Code::Unavailable
                 .because("the watch did not begin in time: see `strata status`, and try again")),
         }

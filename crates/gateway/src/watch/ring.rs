@@ -85,9 +85,12 @@ impl Ring {
         let batch = index.and_then(|index| self.batches.get(index));
         let from_ts = batch.map_or(self.resolved_ts, |batch| batch.from_ts);
         let is_behind = index.is_none() || cursor.position < from_ts;
-        match (batch, &self.failure) {
+        match (batch, self.failure.clone()) {
             (Some(batch), _) if !is_behind => Step::Send(batch.clone()),
-            (_, Some(failure)) => Step::Fail(failure.clone()),
+            // A watcher that joins a stalled feed is ahead of it. If the feed's position is garbage
+            // collected, the watcher's changes may still be stored, and `gone` would make it discard
+            // its copy. It resumes instead, which checks its own position.
+            (_, Some(failure)) => Step::Fail(failure.retry_if(cursor.position > self.resolved_ts)),
             _ if is_behind => Step::CatchUp,
             _ => Step::Wait,
         }
@@ -97,6 +100,7 @@ impl Ring {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::problem::Code;
 
     fn push(ring: &mut Ring, bytes: usize, is_scarce: bool) {
         let batch = Batch {
@@ -112,7 +116,7 @@ mod tests {
         match ring.step(Cursor { number, position }) {
             Step::Send(batch) => format!("send to {}", batch.to_ts),
             Step::CatchUp => "catch up".into(),
-            Step::Fail(_) => "fail".into(),
+            Step::Fail(problem) => format!("{:?}", problem.code),
             Step::Wait => "wait".into(),
         }
     }
@@ -133,9 +137,24 @@ mod tests {
         push(&mut ring, 1, true);
         assert_eq!(step(&ring, 1, 110), "catch up");
         assert_eq!(step(&ring, 1, 150), "catch up");
-        ring.failure = Some(crate::problem::Code::Denied.because(""));
+        ring.failure = Some(Code::Denied.because(""));
         assert_eq!(step(&ring, 2, 120), "send to 130");
-        assert_eq!(step(&ring, 3, 130), "fail");
+        assert_eq!(step(&ring, 3, 130), "Denied");
+    }
+
+    #[test]
+    fn watcher_ahead_of_a_lost_feed_resumes_but_a_denial_applies_to_all() {
+        let mut ring = Ring::default();
+        push(&mut ring, 1, false);
+        push(&mut ring, 1, true);
+        ring.failure = Some(Code::Gone.because(""));
+        assert_eq!(step(&ring, 0, 0), "Gone");
+        assert_eq!(step(&ring, 2, 20), "Gone");
+        assert_eq!(step(&ring, 1, 21), "send to 20");
+        assert_eq!(step(&ring, 2, 21), "Unavailable");
+        assert_eq!(step(&ring, 0, 21), "Unavailable");
+        ring.failure = Some(Code::Denied.because(""));
+        assert_eq!(step(&ring, 2, 21), "Denied");
     }
 
     #[test]

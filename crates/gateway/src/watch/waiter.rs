@@ -64,17 +64,16 @@ impl Feed {
         let later = ring.wait_for(|ring| ring.changed_ts > position || ring.failure.is_some());
         let result = tokio::select! {
             biased;
-            failure = async { later.await.ok()?.failure.clone() } => failure.map_or(Ok(true), Err),
+            failure = async { later.await.ok()?.failure.clone() } => failure
+                .filter(|failure| failure.code != Code::Gone)
+                .map_or(Ok(true), Err),
             true = self.changed_earlier(position) => Ok(true),
             is_at_rest = self.rests_after(deadline) => Ok(!is_at_rest
                 || position < self.known_ts.load(Relaxed)
                 || position < self.ring.borrow().changed_ts),
         };
         self.linger();
-        match result {
-            Err(problem) if problem.code == Code::Gone => Ok(true),
-            result => result,
-        }
+        result
     }
 
     /// Waits until the deadline, and returns whether the feed is at rest then, or soon afterwards.
