@@ -39,6 +39,9 @@ const OVERLOAD_FACTOR: f64 = 3.0;
 const OFFERED_TIME: Duration = Duration::from_secs(6);
 
 /// Returns options for three nodes whose logs take `delay` longer to sync.
+///
+/// The first elections can leave the leaders uneven. Balancing would then transfer one during the
+/// load, and a test could not tell that from an election, so the cluster does not balance.
 pub fn slow_disks(delay: Duration) -> ClusterOptions {
     let mut environment = SyncShim::build().slow_environment(delay);
     for (key, value) in [
@@ -52,6 +55,7 @@ pub fn slow_disks(delay: Duration) -> ClusterOptions {
         environment,
         ..ClusterOptions::default()
     }
+    .stable()
 }
 
 /// Runs closed-loop clients, each of which waits for a response before its next call.
@@ -201,7 +205,7 @@ async fn stall_of_small_clients(cluster: &mut Cluster) -> (Duration, Duration) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn maximum_size_write_does_not_stall_small_writes() {
-    let (stall, bound) = stall_of_small_clients(&mut Cluster::start().await).await;
+    let (stall, bound) = stall_of_small_clients(&mut Cluster::start_stable().await).await;
     assert!(
         stall <= bound,
         "small writes stalled for {stall:?}, at most {bound:?}"
